@@ -33,20 +33,25 @@ def check_directory(config: Config, node_state: NodeState, layout_store: LayoutS
     owner = node_of(node_state.actor)
     if owner not in ("", name):
         raise DynamoError(
-            f"{where} belongs to node {owner}, and node.name is {name}. A copy of a node's data "
-            f"cannot become another node. Start {name} with an empty data_dir. It then gets its "
-            "data from the other nodes."
+            f"{where} has the data of node {owner}, but this node is named {name}. If it is the "
+            f"same node, set node.name to {owner}. Without that setting a node is named after its "
+            f"host, whose name may have changed. If {owner} runs elsewhere and this is another "
+            "node, set node.data_dir to a new folder."
         )
     mine = f"{config.cluster.name}/{config.cluster.partitions}"
     if node_state.cluster not in ("", mine):
+        cluster, _, partitions = node_state.cluster.rpartition("/")
         raise DynamoError(
             f"{where} belongs to cluster/partitions {node_state.cluster}, but the configuration "
-            f"has {mine}. Correct cluster.name and cluster.partitions, or use an empty data_dir."
+            f"has {mine}. Set cluster.name to {cluster} and cluster.partitions to {partitions}. "
+            "These two cannot be changed later. For another cluster, set node.data_dir to a new "
+            "folder."
         )
     if layout_store.out:
         raise DynamoError(
             f"{where} belongs to a member that left the ring or was removed. It may hold files "
-            "that were deleted since then. Use an empty data_dir to join again."
+            "that were deleted since then. To join again, set node.data_dir to a new folder. Keep "
+            "the old one until you know that the cluster lacks no file."
         )
 
 

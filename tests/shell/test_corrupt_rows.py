@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.record import EMPTY, Record
-from dynamo.errors import Corrupt, MissingChunks, StorageFault
+from dynamo.errors import Corrupt, MissingChunks
 from dynamo.storage.records import accounting, row_keys
 from dynamo.storage.records.hints import HintStore
 from dynamo.storage.records.purge import forget_bucket
 from dynamo.storage.records.recount import Recount
 from dynamo.storage.records.row_repair import RowRepair
-from dynamo.storage.state.node_state import FORMAT, OLD_FORMATS, BucketTable, NodeState
+from dynamo.storage.state.node_state import BucketTable, NodeState
 from dynamo.wire.row_codec import ScrubPosition
 from tests.support.disk import BUCKET_ID, Disk, draft, failing, now, record
 from tests.support.examples import examples
@@ -342,7 +342,7 @@ def identity(disk: Disk) -> NodeState:
 
 @pytest.mark.parametrize("fact", [b"actor", b"incarnation", b"hand"])
 def test_a_node_with_a_corrupt_identity_does_not_start(fact: bytes) -> None:
-    """It might write under the actor name of another node. The error says what to do."""
+    """It might write under the actor name of another node."""
     disk = Disk()
     now(identity(disk).save("me", "demo/64"))
     now(identity(disk).save_incarnation(5, 7))
@@ -352,7 +352,7 @@ def test_a_node_with_a_corrupt_identity_does_not_start(fact: bytes) -> None:
     again.load()
     assert (again.actor, again.number, again.incarnation) == ("me", 5, 7)
     damage(disk, "meta", fact)
-    with pytest.raises(Corrupt, match="empty data_dir"):
+    with pytest.raises(Corrupt, match="identity"):
         identity(disk).load()
 
 
@@ -365,29 +365,6 @@ def test_a_node_starts_if_its_remembered_members_are_corrupt() -> None:
     again = identity(disk)
     again.load()
     assert again.actor == "me"
-
-
-def test_a_directory_of_an_earlier_version_is_refused() -> None:
-    """Its rows are not taken for corrupt ones."""
-    disk = Disk()
-    disk.engine.tables["meta"].set(b"actor", b"me")
-    with pytest.raises(StorageFault, match="earlier version"):
-        identity(disk).load()
-
-
-@pytest.mark.parametrize("mark", OLD_FORMATS)
-def test_an_earlier_release_can_no_longer_use_a_directory(mark: bytes) -> None:
-    """It would take new records for corrupt. It refuses a directory without its own mark."""
-    disk = Disk()
-    now(identity(disk).save("me", "demo/64"))
-    meta = disk.engine.tables["meta"]
-    meta.set(FORMAT, None)
-    meta.set(mark, b"\x02")
-    identity(disk).load()
-    again = identity(disk)
-    again.load()
-    assert again.actor == "me"
-    assert disk.engine.view().get("meta", mark) is None
 
 
 def test_a_corrupt_bucket_is_restored_from_a_peer() -> None:

@@ -18,13 +18,14 @@ from dynamo.core.access.access_table import AccessTable
 from dynamo.core.access.bucket_limits import bucket_id_of, size_of
 from dynamo.core.swim.member import MemberRecord
 from dynamo.core.versions.bucket import GENERATIONS_MAX, Bucket, describe_name
-from dynamo.errors import Corrupt, StorageFault
+from dynamo.errors import Corrupt
 from dynamo.log import make_logger
 from dynamo.storage.disk.engine import Engine, Transaction, View
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.storage.records import accounting
 from dynamo.storage.records.row_keys import after_prefix
+from dynamo.storage.state.store_format import USUAL, check_format, format_of, raise_format
 from dynamo.wire.row_codec import ACTORS, BUCKET, REMEMBERED, ROW_FORMAT, STATE
 
 ACTOR = b"actor"
@@ -33,13 +34,6 @@ IDENTITY = b"identity"
 INCARNATION = b"incarnation"
 REMEMBERED_KEY = b"remembered"
 CLUSTER = b"cluster"
-FORMAT = b"format 3"
-"""The row of `meta` that every data directory has."""
-
-OLD_FORMATS = (b"format", b"format 2")
-"""The rows that earlier releases write instead. They refuse a directory without it. Otherwise they
-would take each record that is stored in a new way for corrupt. The first ones do not know table
-`bodies`, and the second ones no packed records."""
 
 RELEASE = b"release"
 """The row of `meta` with the release that made the data directory. The first ones wrote none."""
@@ -111,27 +105,20 @@ class NodeState:
     def load(self) -> None:
         """Load the state from the data directory.
 
-        If an earlier release wrote the directory, that release refuses it afterwards.
-
-        Raises `StorageFault` if an earlier version of the program wrote it, and `Corrupt` if the
-        node's identity is lost.
+        Raises `StorageFault` if this release cannot read its format, and `Corrupt` if the node's
+        identity is damaged.
         """
-        if any(self.engine.view().get("meta", row) is not None for row in OLD_FORMATS):
-            sole_outcome(self.engine.commit([frees_space(_take_over)]))
         view = self.engine.view()
-        if view.get("meta", FORMAT) is None and any(
-            view.get("meta", row) for row in (ACTOR, IDENTITY)
-        ):
-            raise StorageFault(
-                "The data directory was written by an earlier version of this program, which this "
-                "version cannot read. Start with an empty data_dir."
-            )
+        number = format_of(view)
+        facts = [(row, data) for row in (ACTOR, IDENTITY) if (data := view.get("meta", row))]
+        check_format(number, facts)
+        if 0 < number < USUAL:
+            sole_outcome(self.engine.commit([frees_space(lambda txn: raise_format(txn, USUAL))]))
         try:
-            self._read(view)
+            self._read(self.engine.view())
         except Corrupt as error:
             raise Corrupt(
-                f"The identity of this node in the data directory is corrupt ({error}). "
-                "Start with an empty data_dir, and the other members send this node its data."
+                f"The identity of this node in the data directory is corrupt: {error}"
             ) from error
 
     def _read(self, view: View) -> None:
@@ -242,16 +229,8 @@ class NodeState:
         )
 
     def _write_fact(self, txn: Transaction, key: bytes, said: bytes) -> None:
-        if txn.get("meta", FORMAT) is None:
-            txn.put("meta", FORMAT, ROW_FORMAT)
+        raise_format(txn, USUAL)
         accounting.write_fact(txn, key, said)
-
-
-def _take_over(txn: Transaction) -> None:
-    """Mark a directory of an earlier release as one of this program, inside a job."""
-    for row in OLD_FORMATS:
-        txn.delete("meta", row)
-    txn.put("meta", FORMAT, ROW_FORMAT)
 
 
 @attrs.define
