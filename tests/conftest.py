@@ -1,30 +1,40 @@
 """The hypothesis profiles and the browser of all tests.
 
-The profiles have no deadlines, and in CI the same examples each time. `--hypothesis-profile=all`
-tries as many examples as `make test-long`. Without Chromium, tests in a browser are skipped.
+Tests try the same examples on each machine. `--hypothesis-profile=all` tries more and new ones, as
+`make test-long` does. Without Chromium, tests in a browser are skipped.
 """
 
 from __future__ import annotations
 
 import gc
-import os
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support.browser import Browser, find_chromium
 from tests.support.examples import ALL, FEW
+from tests.support.random_seeds import draw_new_seed
 
-for name, number in (("few", FEW), ("all", ALL)):
-    settings.register_profile(
-        name, deadline=None, derandomize="CI" in os.environ, max_examples=number
-    )
+# No result depends on the speed of the machine, or on the profile that hypothesis picks in CI.
+_PATIENT = settings(
+    settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.register_profile("few", _PATIENT, max_examples=FEW, derandomize=True, database=None)
+settings.register_profile("all", _PATIENT, max_examples=ALL, print_blob=True)
 settings.load_profile("few")
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_configure() -> None:
-    """Let the garbage collector run less often."""
+    """Fix the examples or draw a new seed, and let the garbage collector run less often."""
+    if settings().derandomize:
+        # Hypothesis also draws the constants of all imported modules. So a test would get other
+        # examples alone than after other tests, and others after each change of the source.
+        vars(providers)["is_local_module_file"] = lambda path: False
+    else:
+        draw_new_seed()
     gc.set_threshold(50_000, 20, 50)
 
 

@@ -55,9 +55,9 @@ def main(directory: str, first: int) -> None:
 
     records = open_records(Path(directory), run)
     say("ready")
-    number = first
+    number, rng = first, random.Random(first)
     while True:
-        for _ in range(random.randint(1, AT_ONCE)):
+        for _ in range(rng.randint(1, AT_ONCE)):
             key, body = write_of(number)
             draft = None
             if body is not None:

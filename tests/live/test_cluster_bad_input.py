@@ -6,10 +6,10 @@ without a traceback.
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
+from random import Random
 
 import pytest
 import pytest_twisted
@@ -348,7 +348,7 @@ def test_invalid_peer_requests_are_refused(cluster: Cluster, data: bytes, status
 def test_random_datagrams_are_ignored(cluster: Cluster) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as gossip:
         for size in (0, 1, 100, 1400, 60_000):
-            gossip.sendto(os.urandom(size), ("127.0.0.1", cluster["n1"].cluster))
+            gossip.sendto(Random(size).randbytes(size), ("127.0.0.1", cluster["n1"].cluster))
     [ready] = talk(cluster["n1"].api, request(b"GET /readyz"))
     assert ready.status == 200
 

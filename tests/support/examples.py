@@ -1,7 +1,7 @@
 """The number of examples that property tests try.
 
-`make test` tries a quarter of them but at least ten, and other ones each time. `make test-long`
-tries all.
+`make test` tries a quarter of them but at least ten, and the same ones each time.
+`make test-long` tries all, and new ones each time.
 """
 
 from __future__ import annotations
