@@ -23,6 +23,9 @@ help: ## this list
 run: $(STAMP) ## start three nodes on this machine, to use and to break them
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m dynamo.demo
 
+# Sets of texts have the same order in each run, so all tests try the same examples.
+offline live quick: export PYTHONHASHSEED := 0
+
 # The types are checked beside the live tests, which leave much of the processor idle.
 test: $(STAMP) ## linters, types, and all tests but the longest
 	@$(MAKE) --no-print-directory lint offline
@@ -52,7 +55,7 @@ live: $(STAMP)
 	$(BIN)/python -m pytest -n $$((2 * $$(getconf _NPROCESSORS_ONLN))) --dist loadfile \
 		-m "not long" --durations=30 $(LIVE)
 
-test-long: $(STAMP) ## the longest tests, and all examples of property tests
+test-long: $(STAMP) ## the longest tests, and more and new examples for property tests
 	$(BIN)/python -m pytest -m "long or hypothesis" --hypothesis-profile=all
 
 quick: $(STAMP) ## linters, types and the quick tests of the core, in under a minute
