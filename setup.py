@@ -52,7 +52,8 @@ setup(
             "pytest>=8.3",
             "pytest-twisted>=1.14.3",
             "pytest-xdist>=3.6",
-            "hypothesis>=6.112",
+            # Other versions draw other examples, and `make test` must be the same everywhere.
+            "hypothesis>=6.177.3,<6.177.4",
             "import-linter>=2.1",
             "mypy>=1.13",
             "mypy-zope>=1.0.8",

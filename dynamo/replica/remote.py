@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
+from dynamo.interfaces import SpokenVersions
 from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.http_client import peer_url, secured_address
 from dynamo.replica.timeout_queue import TimeoutQueue
@@ -95,7 +96,7 @@ class RemoteReplica:
     `filled` is shared by all replicas of this node. It contains every queue that is not empty.
     `is_secured()` returns True if requests to the peer go over TLS. Without it, none do.
     `is_slow()` returns True while this node's disk is slow, because the peer's disk is then likely
-    to be slow too.
+    to be slow too. `protocol` knows the peer's version. Without it, the peer has the newest.
     """
 
     def __init__(
@@ -114,6 +115,7 @@ class RemoteReplica:
         filled: set[BatchQueue] | None = None,
         is_secured: Callable[[], bool] | None = None,
         is_slow: Callable[[], bool] = lambda: False,
+        protocol: SpokenVersions | None = None,
     ) -> None:
         self.name = name
         self.address = address
@@ -133,6 +135,7 @@ class RemoteReplica:
         self._queues: dict[str, BatchQueue] = {}
         self._filled = filled
         self._is_slow = is_slow
+        self._protocol = protocol
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         name = QUEUES[type(op)]
@@ -196,6 +199,8 @@ class RemoteReplica:
         If the peer refuses the batch, send each half by itself. In the end only the operation
         that the peer cannot take fails, and not the others of its batch.
         """
+        if self._protocol is not None and self._protocol.is_refused(self.name):
+            raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = peer_messages.encode(ops, self._origin())
         code, data = await self._exchange(b"POST", OPS, body, self._timeout)
         if code in REFUSALS and len(ops) > 1:

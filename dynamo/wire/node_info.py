@@ -10,10 +10,7 @@ from dynamo.core.layout.data_requirements import TransferReport
 from dynamo.core.repair.progress import Progress
 from dynamo.core.traffic import TrafficReport
 from dynamo.errors import PeerBroke
-
-SPEAKS = (1, 1)
-"""The oldest and the newest version of the protocol that this release speaks. If messages or rows
-change, the next release speaks both versions, and uses the new one when all members speak it."""
+from dynamo.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
 
 
 class DiskSpace(msgspec.Struct, frozen=True):
@@ -68,7 +65,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """Their size in bytes."""
 
     format: int = 1
-    """The same as the first number in `speaks`. Release 0.1 refuses a member with another one."""
+    """The same as the first number in `speaks`. Commit 8391103 refuses any other than 1."""
 
     seen: dict[str, tuple[MessageOrigin, ...]] = {}
     """The highest commits that the node saw from other members
@@ -114,6 +111,18 @@ class NodeInfo(msgspec.Struct, frozen=True):
 
     flooded: bool = False
     """True if more datagrams arrive at the node than it can read."""
+
+    is_raised: bool = False
+    """True if the node's release speaks older versions than `speaks` says, but the cluster has data
+    that members with such a version would damage."""
+
+    @property
+    def versions(self) -> tuple[int, int]:
+        """The true value of `speaks`. Both releases before 0.2.0 claim version 1, but only the
+        second one names its release."""
+        if self.speaks == (FORWARDED_WRITES, FORWARDED_WRITES) and self.version:
+            return FORWARDED_WRITES, RESERVED_DOTS
+        return self.speaks
 
 
 _hello = msgspec.json.Decoder(NodeInfo)

@@ -3,7 +3,10 @@ the one before."""
 
 from __future__ import annotations
 
+from dynamo.wire.protocol import CONDITIONAL_WRITES, FORWARDED_WRITES, RESERVED_DOTS
 from tests.support.cluster import GossipCluster
+
+OLDER = (FORWARDED_WRITES, RESERVED_DOTS)
 
 
 def test_neighbouring_releases_form_one_cluster() -> None:
@@ -54,9 +57,64 @@ def test_a_node_that_is_too_old_for_all_others_does_not_join_again() -> None:
 
 def test_a_new_node_of_a_release_that_does_not_fit_gets_no_place_in_the_ring() -> None:
     cluster = GossipCluster()
-    n1, _ = cluster.form("n1", "n2")
+    n1, _ = cluster.form("n1", "n2", speaks=(0, 1))
     n3 = cluster.start("n3", "n1", speaks=(2, 3))
     cluster.pass_time(5)
     assert not n3.view.joined
     assert "too old for release 0.3" in n3.view.why_not_joined()
     assert n1.ring() == {"n1", "n2"}
+
+
+def all_speak(cluster: GossipCluster) -> set[bool]:
+    """Return what the running nodes say about the newest version."""
+    return {node.view.protocol.all_speak(CONDITIONAL_WRITES) for node in cluster.up}
+
+
+def test_a_version_is_used_once_the_last_member_speaks_it_and_no_longer_if_one_goes_back() -> None:
+    cluster = GossipCluster()
+    cluster.form("n1", "n2", "n3", speaks=OLDER)
+    for name in ("n1", "n2"):
+        cluster.start(name, "n3")
+    cluster.until(cluster.whole, "all serve")
+    assert all_speak(cluster) == {False}
+    assert cluster.nodes["n1"].view.protocol.members_before(CONDITIONAL_WRITES) == ["n3"]
+    cluster.nodes["n3"].kill()
+    cluster.pass_time(30)
+    assert all_speak(cluster) == {False}
+    cluster.start("n3", "n1")
+    cluster.until(lambda: all_speak(cluster) == {True}, "all know", 3)
+    cluster.start("n2", "n1", speaks=OLDER, wipe=True)
+    cluster.until(lambda: all_speak(cluster) == {False}, "all know again", 10)
+
+
+def test_the_version_of_a_member_that_is_down_is_known_after_a_restart_and_to_a_new_node() -> None:
+    cluster = GossipCluster()
+    assert not cluster.start("n1", "n2").view.protocol.all_speak(FORWARDED_WRITES)
+    cluster.form("n1", "n2", "n3")
+    cluster.nodes["n3"].kill()
+    cluster.pass_time(30)
+    assert cluster.start("n1", "n2").view.protocol.all_speak(CONDITIONAL_WRITES)
+    n4 = cluster.start("n4", "n2")
+    cluster.until(lambda: n4.view.joined, "n4 serves")
+    assert all_speak(cluster) == {True}
+
+
+def test_a_raised_version_spreads_and_keeps_an_older_release_out() -> None:
+    cluster = GossipCluster()
+    n1, n2, _ = cluster.form("n1", "n2", "n3")
+    cluster.run(n1.view.protocol.raise_oldest(CONDITIONAL_WRITES))
+    n1 = cluster.start("n1", "n2")
+    assert n1.protocol.speaks[0] == CONDITIONAL_WRITES
+    cluster.until(lambda: n2.protocol.speaks[0] == CONDITIONAL_WRITES, "n2 follows")
+
+    n3 = cluster.start("n3", "n1", speaks=OLDER, wipe=True)
+    cluster.pass_time(10)
+    assert not n3.view.joined
+    assert "would damage data" in n1.view.peers.by_name["n3"].problem
+    assert n1.view.protocol.is_refused("n3")
+    n2 = cluster.start("n2", "n1")
+    cluster.until(lambda: n2.view.joined, "the older node does not stop the others")
+    assert n2.view.protocol.all_speak(CONDITIONAL_WRITES)
+
+    cluster.start("n3", "n1")
+    cluster.until(cluster.whole, "n3 is back after its upgrade")

@@ -1,0 +1,38 @@
+"""The versions of the protocol between nodes, and how a node tells which of them it speaks.
+
+Each change that an older node would misread has a number of its own, which is never used again.
+CONTRIBUTING.md says how to add one.
+"""
+
+from __future__ import annotations
+
+import re
+
+UNKNOWN = 0
+"""Stands for the version of a member that has not told it yet."""
+
+FORWARDED_WRITES = 1
+"""An owner coordinates each write, and context tokens are not signed. This is commit 8391103."""
+
+RESERVED_DOTS = 2
+"""The entry node coordinates each write, with a dot that an owner reserves. Context tokens are
+signed. This is commit 653158f5, which says that it speaks version 1 (`NodeInfo.versions`)."""
+
+CONDITIONAL_WRITES = 3
+"""Owners decide on writes that have a condition. This is release 0.2.0."""
+
+SPEAKS = (FORWARDED_WRITES, CONDITIONAL_WRITES)
+"""The oldest and the newest version that this release speaks."""
+
+_PUBLISHED = re.compile(rb"v(\d{1,9});")
+
+
+def encode_version(newest: int) -> bytes:
+    """Return the part of `MemberRecord.meta` that tells the newest version of a node."""
+    return b"v%d;" % newest
+
+
+def decode_version(meta: bytes) -> int:
+    """Return the newest version in a `MemberRecord.meta`. Before 0.2.0 it is `UNKNOWN`."""
+    found = _PUBLISHED.search(meta)
+    return int(found[1]) if found else UNKNOWN
