@@ -163,6 +163,19 @@ class RingChangeControl(Protocol):
         """
 
 
+class SpokenVersions(Protocol):
+    """The versions of the protocol (`dynamo.wire.protocol`) that the members speak.
+
+    `dynamo.cluster.protocol_versions` documents the methods.
+    """
+
+    def all_speak(self, version: int) -> bool: ...
+    def members_before(self, version: int) -> list[str]: ...
+    def version_of(self, name: str) -> int: ...
+    def is_refused(self, name: str) -> bool: ...
+    async def raise_oldest(self, version: int) -> None: ...
+
+
 class ClusterView(Protocol):
     """The members of the cluster as this node knows them, and the ring.
 
@@ -178,6 +191,10 @@ class ClusterView(Protocol):
     (`dynamo.core.layout.layout`)."""
     revision: int
     """A number that changes whenever the ring or the health of any member changes."""
+
+    @property
+    def protocol(self) -> SpokenVersions:
+        """Return the versions of the protocol that the members speak."""
 
     @property
     def layout(self) -> Layout:

@@ -68,6 +68,7 @@ class PeerApi:
     `origin()` returns the origin to put on replies, and `heard` takes the origin of each request.
     `fences` tells which requests their senders have abandoned. Abandoned merges are refused.
     `layout()` returns this node's layout version and the lowest version that it accepts.
+    `is_refused(name)` returns True if a member's release is too old for the cluster's data.
     """
 
     app = ApiRoutes()
@@ -83,8 +84,9 @@ class PeerApi:
         heard: Callable[[MessageOrigin], None] = lambda origin: None,
         fences: RequestFences | None = None,
         layout: Callable[[], tuple[int, int]] = lambda: (0, 0),
+        is_refused: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        self._layout = layout
+        self._layout, self._is_refused = layout, is_refused
         self._fences = fences or RequestFences()
         self._local = local
         self._signer = signer
@@ -158,6 +160,8 @@ class PeerApi:
         self, origin: MessageOrigin | None, kinds: set[type[peer_messages.PeerRequest]]
     ) -> str:
         """Return why the whole batch is refused, or "" if it is accepted."""
+        if origin is not None and self._is_refused(origin.name):
+            return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         if not kinds.isdisjoint(CARRIERS) and not self._fences.allows(origin):
             return "The sender abandoned this request long ago."
         (mine, min_layout), theirs = self._layout(), origin.layout if origin is not None else 0

@@ -32,6 +32,7 @@ from dynamo.cluster.layout.service import LayoutService
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.cluster.peer_health import PeerHealth
 from dynamo.cluster.peers import DOUBT_S, PeerState, PeerTable, member_status
+from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.cluster.rollback_detection import RollbackDetector
 from dynamo.core.barriers import GracePeriods
 from dynamo.core.events.happenings import Tell, tell_nobody
@@ -104,6 +105,7 @@ class Membership:
         buckets: BucketTable,
         layout_store: LayoutStore,
         about_me: Callable[[], NodeInfo],
+        protocol: ProtocolVersions,
         remote: Callable[[str, str], Peer],
         swim: SwimMachine,
         codec: GossipCodec,
@@ -117,11 +119,11 @@ class Membership:
         tell: Tell = tell_nobody,
     ) -> None:
         me = about_me()
-        self.name = me.name
+        self.name, self.protocol = me.name, protocol
         self._clock, self._pauses, self._wall_clock = clock, pauses, wall_clock
         self._node_state, self._buckets, self._layout_store = node_state, buckets, layout_store
         self._about_me, self._remote = about_me, remote
-        self._swim, self._cluster = swim, me.cluster_name
+        self._swim, self._cluster, self.revision = swim, me.cluster_name, 0
         self._local: Replica | None = None
         self._watchers: list[Callable[[str, Word], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
@@ -135,7 +137,6 @@ class Membership:
         self.ring: Ring = self.layouts.ring
         self.second_ring: Ring | None = self.layouts.second_ring
         self._actors = ActorAllocator(node_state, about_me, clock, self._actor_chosen, rng)
-        self.revision = 0
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
         self.story = MemberStory(tell)
         self.gossip = GossipProtocol(swim, codec, clock, self)
@@ -148,6 +149,7 @@ class Membership:
     def _make_peers(self, timeout: float) -> PeerTable:
         peers = PeerTable(
             about_me=self._about_me,
+            protocol=self.protocol,
             clock=self._clock,
             buckets=self._buckets,
             remote=self._dial,

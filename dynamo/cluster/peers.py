@@ -15,6 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.core.layout.layout import Layout
 from dynamo.core.ring.ring import RingMember
 from dynamo.core.swim.member import Liveness, MemberRecord, Role
@@ -114,6 +115,7 @@ class PeerTable:
         self,
         *,
         about_me: Callable[[], NodeInfo],
+        protocol: ProtocolVersions,
         clock: IReactorTime,
         buckets: BucketTable,
         remote: Callable[[str, str], Peer],
@@ -124,7 +126,7 @@ class PeerTable:
     ) -> None:
         self._learn = learn
         """Called with a peer and its `NodeInfo`. Takes over the peer's layout if that is later."""
-        self._mine = about_me()
+        self._mine, self._protocol = about_me(), protocol
         self._me = self._mine.name
         self._clock = clock
         self._buckets = buckets
@@ -157,6 +159,7 @@ class PeerTable:
             known = PeerState(member, self._remote(member.name, member.address))
             self.by_name[member.name] = known
         known.member = member
+        self._protocol.note_record(member)
         self._revise(known)
         if appeared:
             known.appeared += 1
@@ -194,6 +197,7 @@ class PeerTable:
     def forget(self, name: str) -> None:
         """Forget a member that is gone for good."""
         self.by_name.pop(name, None)
+        self._protocol.forget(name)
         self.unmet.discard(name)
         self.revision += 1
 
@@ -231,7 +235,7 @@ class PeerTable:
         It is too new for a member, or too old for all. If only some members are newer, they have to
         wait, so the nodes that fit to each other can go on.
         """
-        oldest, newest = self._mine.speaks
+        oldest, newest = self._protocol.release
         members = [
             (known.speaks, known.problem)
             for known in self.by_name.values()
@@ -370,10 +374,11 @@ class PeerTable:
         try:
             hello = await known.replica.hello(self._timeout, asker=self._me)
             known.told_time = (began, self._clock.seconds())
-            known.speaks, known.problem = hello.speaks, self._problem(known, hello)
+            known.speaks, known.problem = hello.versions, self._problem(known, hello)
             if known.problem:
                 raise PeerBroke(known.member.name, known.problem)
             await self._learn(known.replica, hello)
+            await self._protocol.note_hello(known.member, hello)
             if hello.buckets != self._buckets.digest():
                 await self._exchange_buckets(known.replica)
             known.info, known.silent = hello, False
@@ -413,11 +418,7 @@ class PeerTable:
                 f"has cluster.partitions {hello.partitions} and this node {mine.partitions}; "
                 "they must be equal on all nodes"
             )
-        if hello.speaks[1] < mine.speaks[0]:
-            return _unlike(hello, "old", mine)
-        if mine.speaks[1] < hello.speaks[0]:
-            return _unlike(hello, "new", mine)
-        return ""
+        return self._protocol.why_unlike(hello, mine.version)
 
     def _again(self, known: PeerState) -> None:
         here = self.by_name.get(known.member.name) is known
@@ -449,13 +450,6 @@ class PeerTable:
 def nearest_to_zero(least: float, most: float) -> float:
     """Return the number from `least` to `most` that is nearest to 0."""
     return least if least > 0 else min(most, 0.0)
-
-
-def _unlike(hello: NodeInfo, word: str, mine: NodeInfo) -> str:
-    return (
-        f"runs release {hello.version or '0.1'}, which is too {word} for release {mine.version} on "
-        "this node; do not skip a release when you upgrade"
-    )
 
 
 def member_status(

@@ -13,6 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo import __version__
+from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.config import Config
 from dynamo.core.commit_watermarks import CommitWatermarks, MessageOrigin
 from dynamo.core.events.happenings import HappeningReport
@@ -25,7 +26,8 @@ from dynamo.log import make_logger
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import BucketTable, NodeState
-from dynamo.wire.node_info import SPEAKS, DiskSpace, NodeInfo
+from dynamo.wire.node_info import DiskSpace, NodeInfo
+from dynamo.wire.protocol import encode_version
 
 log = make_logger()
 
@@ -64,6 +66,7 @@ class NodeIdentity:
     """Return the recent requests of clients."""
 
     disk_space: Callable[[], DiskSpace | None]
+    protocol: ProtocolVersions
 
     _acked_layout: Callable[[], int] = attrs.field(default=lambda: 0, init=False)
     _transfer_report: Callable[[], TransferReport] = attrs.field(default=TransferReport, init=False)
@@ -167,7 +170,8 @@ class NodeIdentity:
 
     def _meta(self) -> bytes:
         """Return the beginning of the metadata in this node's member record."""
-        return SPEAKS_TLS if self.config.cluster.secrets else b""
+        tls = SPEAKS_TLS if self.config.cluster.secrets else b""
+        return tls + encode_version(self.protocol.release[1])
 
     def info(self, asker: str = "") -> NodeInfo:
         """Return the full description of this node.
@@ -209,9 +213,10 @@ class NodeIdentity:
             disk=self.disk_space(),
             traffic=self.traffic(),
             s3=str(config.advertise.s3) if config.listen.s3 else "",
-            speaks=SPEAKS,
+            speaks=self.protocol.speaks,
+            is_raised=self.protocol.speaks != self.protocol.release,
             flooded=self._is_flooded(),
-            format=SPEAKS[0],
+            format=self.protocol.speaks[0],
         )
 
     def _refill(self) -> Progress | None:

@@ -28,6 +28,7 @@ from dynamo.cluster.duplicate_node import DuplicateNodeCheck
 from dynamo.cluster.layout.ring_changes import RingChanges
 from dynamo.cluster.membership import Membership
 from dynamo.cluster.pause_detector import PauseDetector
+from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.cluster.rollback_detection import RollbackDetector
 from dynamo.config import Address
 from dynamo.config.first_start import Preparation
@@ -89,7 +90,9 @@ from dynamo.storage.records.merkle_index import MerkleIndex
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import BucketTable, NodeState
+from dynamo.storage.state.protocol_store import ProtocolStore
 from dynamo.wire.gossip_codec import NONCE_BYTES, GossipCodec
+from dynamo.wire.protocol import SPEAKS
 from dynamo.wire.request_signing import Signer
 
 PEER_TIMEOUT_S = 1.0
@@ -112,6 +115,9 @@ class Node(Service):
     `random_bytes` returns random bytes for secrets. They must come from the operating system,
     because those of `rng` can be guessed.
     """
+
+    speaks = SPEAKS
+    """The oldest and the newest version of the protocol. Tests play other releases with it."""
 
     def __init__(
         self,
@@ -287,6 +293,12 @@ class Node(Service):
         self._tls = member_certificate(config, serial, self._reactor.seconds, self._trust_anew)
         self._talks_tls = self._tls is not None and not cluster.sends_open
         self._http, self._peer_agent = peer_client(self._reactor, self._tls)
+        self.protocol = ProtocolVersions(
+            config.node.name,
+            self.speaks,
+            ProtocolStore(self.engine, self.committer),
+            lambda: self.layout_store.layout,
+        )
         self.identity = NodeIdentity(
             config,
             self.node_state,
@@ -302,6 +314,7 @@ class Node(Service):
             self._wall_clock,
             lambda: self.metrics.traffic(self._reactor.seconds()),
             lambda: self._disk.health.space,
+            self.protocol,
         )
         grace = self.records.grace
         self.view = self._build_view(grace)
@@ -432,6 +445,7 @@ class Node(Service):
             buckets=self.buckets,
             layout_store=self.layout_store,
             about_me=self.identity.info,
+            protocol=self.protocol,
             remote=self._remote,
             swim=swim,
             codec=GossipCodec(
@@ -484,6 +498,7 @@ class Node(Service):
             self._heard,
             self.tombstone_responder.fences,
             lambda: (self.view.layout.version, self._min_layout()),
+            self.protocol.is_refused,
         )
         observers = self.metrics.request_answered, self.background.admission.request_waited
         self._peer_site = self._sharing.serve_peers(peer.app, *observers, only_members)
@@ -584,6 +599,7 @@ class Node(Service):
             filled=self._filled,
             is_secured=partial(self._is_secured, name) if self._talks_tls else None,
             is_slow=lambda: self._disk.preloader.is_needed,
+            protocol=self.protocol,
         )
 
     def _readings(self) -> Iterable[Gauge]:

@@ -34,6 +34,7 @@ from dynamo.storage.disk.preloader import Preloader
 from dynamo.storage.records import row_keys
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import BucketList, BucketsReply
+from dynamo.wire.protocol import SPEAKS
 from tests.support.links import FarPeer
 
 if TYPE_CHECKING:
@@ -141,6 +142,30 @@ class NoGossip:
     def update_description(self, **changes: Any) -> None: ...
 
 
+@attrs.define(eq=False)
+class ScriptedVersions:
+    """The versions of the protocol without gossip. A member speaks the newest, unless a test puts
+    an older one into `older`."""
+
+    older: dict[str, int] = attrs.field(factory=dict)
+    raised: int = 0
+
+    def all_speak(self, version: int) -> bool:
+        return version <= self.raised or not self.members_before(version)
+
+    def members_before(self, version: int) -> list[str]:
+        return sorted(name for name, newest in self.older.items() if newest < version)
+
+    def version_of(self, name: str) -> int:
+        return self.older.get(name, SPEAKS[1])
+
+    def is_refused(self, name: str) -> bool:
+        return self.version_of(name) < self.raised
+
+    async def raise_oldest(self, version: int) -> None:
+        self.raised = max(self.raised, version)
+
+
 class ScriptedView:
     """A `ClusterView` without gossip. Tests set the ring and the state of the other nodes."""
 
@@ -152,6 +177,7 @@ class ScriptedView:
         self.layout = Layout()
         self.layouts = ScriptedLayouts(cluster, name)
         self.gossip = self.peers = NoGossip()
+        self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True
         self.believed: dict[str, Liveness] = {}
@@ -259,7 +285,7 @@ class TestNode(Node):
         """`mute` is true if the node does not answer requests of other nodes."""
         self.syncs = self.refills = True
         self.reactor = Reactor(machine)
-        self._speaks = speaks
+        self._speaks, self.speaks = speaks, speaks or SPEAKS
         rng = Random(cluster.rng.random())
         super().__init__(
             Preparation(config),
@@ -314,7 +340,7 @@ class TestNode(Node):
         if self._speaks is None:
             return info
         version = f"0.{self._speaks[1]}"
-        return msgspec.structs.replace(info, speaks=self._speaks, version=version)
+        return msgspec.structs.replace(info, version=version)
 
     # The end of the process.
 
