@@ -14,6 +14,7 @@ from twisted.internet.task import Clock
 
 from dynamo.cluster.peer_health import PeerHealth
 from dynamo.cluster.peers import AT_ONCE, REASK_S, RETRY_S, PeerState, PeerTable
+from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.core.layout.layout import Layout
 from dynamo.core.ring.ring import RingMember
 from dynamo.core.swim.member import Liveness, MemberRecord, Role
@@ -24,8 +25,10 @@ from dynamo.interfaces import MemberStatus
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.state.node_state import BucketTable
+from dynamo.storage.state.protocol_store import ProtocolStore
 from dynamo.wire import peer_messages
 from dynamo.wire.node_info import DiskSpace, NodeInfo
+from dynamo.wire.protocol import SPEAKS
 from tests.support.swim_machine import record
 
 
@@ -122,7 +125,9 @@ class Bench:
         self.changes = 0
         self.settled: list[str] = []
         self.learnt: list[tuple[str, int]] = []
+        store = ProtocolStore(self.buckets.engine, self.buckets.committer)
         self.peers = PeerTable(
+            protocol=ProtocolVersions("me", SPEAKS, store, Layout),
             about_me=lambda: hello("me", self.buckets.digest()),
             clock=self.clock,
             buckets=self.buckets,
@@ -272,7 +277,7 @@ def test_a_handshake_that_fails_at_once_has_ended() -> None:
         ({"name": "c"}, "answers as"),
         ({"cluster_name": "other"}, "cluster"),
         ({"partitions": 16}, "partitions"),
-        ({"speaks": (2, 3), "version": "0.3"}, "runs release 0.3, which is too new for"),
+        ({"speaks": (98, 99), "version": "0.3"}, "runs release 0.3, which is too new for"),
     ],
 )
 def test_a_peer_that_does_not_belong_to_the_cluster_is_not_settled(
