@@ -79,6 +79,11 @@ class Story:
             self.known[i] = known
         wanted = BucketProperties(n=request.n)
         if kind == "create":
+            told = self.rng.sample(awake, self.rng.choice((1, MOST, MOST, MOST)))
+            for i in told if self.flaw != "no intent" else ():
+                self.known[i] = self.known[i].merge(known.intend(self.now))
+            if len(told) < MOST or self.merged(told).generation > known.generation:
+                return  # The node has failed, or another request was faster.
             request.state = known.create(self.now, self.now, wanted)
         else:
             gone = kind == "delete"
@@ -163,12 +168,25 @@ def test_a_request_takes_effect_once(seed: int) -> None:
         ("delete takes what there is", "an older delete removed a bucket"),
         ("create is named anew", "a deleted bucket is back"),
         ("change is stamped anew", "older properties replaced newer ones"),
+        ("no intent", "older properties replaced newer ones"),
     ],
 )
 def test_the_judge_notices_if_a_rule_is_left_out(flaw: str, fault: str) -> None:
     """With each of these flaws, a member decides what a request means when it arrives. Then late
     requests do harm."""
     assert any(fault in Story(seed, flaw).run() for seed in range(2000))
+
+
+@pytest.mark.parametrize("is_intended", [True, False])
+def test_a_late_rival_creation_undoes_no_change(is_intended: bool) -> None:
+    """Two creations failed half-way. The first was found and changed, and then the second comes."""
+    first = Bucket("b").create(1, 1, BucketProperties(n=1))
+    rival = Bucket("b").create(5, 5, BucketProperties(n=2))
+    found = first.merge(Bucket("b").intend(5)) if is_intended else first
+    changed = found.change(9, BucketProperties(n=3))
+    tagged = found.change(found.stamp, found.properties.with_documents(9, {"tags": "a"}))
+    last = changed.merge(tagged).merge(rival).properties
+    assert (last.n, last.document("tags")) == ((3, "a") if is_intended else (2, ""))
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.sampled_from("abc"), st.floats(0, 1)), max_size=30))

@@ -8,7 +8,8 @@ import pytest
 
 from dynamo.coordinator.requests import RequestOptions, Upload
 from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, QuorumNotMet
+from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, NotReady, QuorumNotMet
+from dynamo.wire.peer_messages import BucketForward, BucketMerge
 from tests.support.cluster import Body, TestCluster
 
 PLAIN = BucketProperties()
@@ -218,3 +219,28 @@ def test_a_bucket_change_is_not_begun_if_its_client_has_left(change: str) -> Non
         cluster.run(asked)
     assert caught.value.code == "client_left"
     assert states(cluster) == before
+
+
+def test_a_creation_that_failed_long_ago_undoes_no_change() -> None:
+    """Two creations reach only their own nodes. The first is found and changed. Then the node with
+    the second is back. Its claim has ended long ago, so claims cannot prevent this."""
+    cluster = TestCluster(5)
+
+    def refuse(op: object) -> NotReady | None:
+        is_made = isinstance(op, BucketMerge) and op.buckets[0].is_there
+        return NotReady("no") if is_made or isinstance(op, BucketForward) else None
+
+    for at, n in (("n1", 1), ("n5", 2)):
+        for link in cluster.around(at):
+            link.refuse = refuse
+        with pytest.raises(QuorumNotMet, match="may still take effect"):
+            make(cluster, at, n=n)
+        cluster.cut(at)
+    for link in cluster.around("n1"):
+        link.refuse = lambda op: None
+    cluster.heal("n1")
+    cluster.cut("n5")
+    assert make(cluster, "n1", n=3)[2] is False
+    rival = cluster.nodes["n5"].buckets.get("new")
+    (merged,) = cluster.wait(cluster.nodes["n2"].buckets.merge([rival]))
+    assert (rival.properties.n, merged.properties.n) == (2, 3)

@@ -176,4 +176,5 @@ def test_nobody_can_delete_a_bucket_that_another_client_makes_at_the_same_time(s
         made.send_soon(b"")
         shop.s3.cluster.pass_time(number * 0.0004)
         assert shop.s3.send(request, at="n2", port=port).status in (403, 404)
+        shop.s3.cluster.pass_time(0.05)
         assert shop.ask("maker", "GET", f"/v1/buckets/{name}") == 200

@@ -24,6 +24,7 @@ from twisted.internet.task import deferLater
 from dynamo.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.coordinator.requests import Attempt, Defaults, require_client, stays
 from dynamo.core.access.bucket_limits import BucketLimits
+from dynamo.core.access.entries import ADMIN
 from dynamo.core.events.happenings import Tell, bucket_deleted, bucket_made, tell_nobody
 from dynamo.core.versions.bucket import (
     CLOSING,
@@ -122,10 +123,14 @@ class BucketCoordinator:
         properties: BucketProperties,
         *,
         change: bool,
+        edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
     ) -> BucketClaimReply:
         """Create a bucket. If it exists and `change` is true, give it these properties.
+
+        With `edit`, a bucket that exists gets the result of `edit` for its latest properties
+        instead. `edit` may refuse by an error.
 
         Raises `BucketExists` if the bucket exists and `change` is false. Raises `BadRequest` and
         changes nothing if `left()` returns True, because the client has gone then. Raises
@@ -142,7 +147,8 @@ class BucketCoordinator:
             if known.is_there:
                 if not change:
                     raise BucketExists(name)
-                return await self._change(known, properties, attempt, until)
+                edited = properties if edit is None else edit(known.properties)
+                return await self._change(known, edited, attempt, until)
             if known.generation == GENERATIONS_MAX:
                 raise BadRequest(
                     "bucket_name_used_up",
@@ -150,18 +156,21 @@ class BucketCoordinator:
                     f"{GENERATIONS_MAX} times. Use another name.",
                 )
             stamp = self._stamp(known)
+            # Other entries are never changed, or only one request can create them.
+            may_have_rivals = not known.is_entry or name == ADMIN
+            intent = known.intend(stamp) if may_have_rivals else known
             # The clock of this machine may be behind. The stamp follows those of the others.
-            wanted = _remember(known.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
+            wanted = _remember(intent.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
             self._require_room(known, wanted)
             node = await self._claim(wanted)
-            if node is not None:
+            if node is not None and (not may_have_rivals or await self._announce(intent, until)):
                 # Some members may now store this state. A retry with another state could create the
                 # bucket twice, so this request tries no other.
                 await self.register.publish(wanted, until)
                 if not wanted.is_entry:
                     self.tell(bucket_made(name, self.view.name))
                 return BucketClaimReply(node, wanted, True)
-            # Another request has the claim. Wait until it has made the bucket, or has failed.
+            # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
 
     async def change_documents(
@@ -190,7 +199,7 @@ class BucketCoordinator:
         texts = edit(known.properties)
         # Only the documents get the new stamp. So a change of other properties that is made at the
         # same time is kept.
-        after = max([known.stamp, *(each.stamp for each in known.properties.documents)])
+        after = max([known.last_stamp, *(each.stamp for each in known.properties.documents)])
         stamp = self.hybrid.tick(self.wall_ms(), after=after)
         properties = known.properties.with_documents(stamp, texts)
         if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
@@ -295,7 +304,7 @@ class BucketCoordinator:
         All members are told even if nothing changes. An earlier request that set the same
         properties may have reached only some of them.
         """
-        wanted, stamp = known, self._stamp(known)
+        wanted, stamp = known.change(known.stamp, known.properties), self._stamp(known)
         properties = msgspec.structs.replace(
             properties, owner=known.properties.owner, documents=known.properties.documents
         )
@@ -341,6 +350,11 @@ class BucketCoordinator:
             return node if reply.new else None
         return self.view.name if self._claimed(op).new else None
 
+    async def _announce(self, intent: Bucket, until: float) -> bool:
+        """Tell most members the intent to create a bucket. Return False if one of them knows that
+        another request has created it meanwhile."""
+        return (await self.register.spread(intent, until)).generation == intent.generation
+
     def _claimed(self, op: BucketClaim) -> BucketClaimReply:
         """Grant or refuse the claim to create a generation of a bucket. Handles `BucketClaim`."""
         known = self.buckets.get(op.name)
@@ -350,7 +364,7 @@ class BucketCoordinator:
         return BucketClaimReply(self.view.name, known, new)
 
     def _stamp(self, known: Bucket) -> int:
-        return self.hybrid.tick(self.wall_ms(), after=known.stamp)
+        return self.hybrid.tick(self.wall_ms(), after=known.last_stamp)
 
     def _deadline(self) -> float:
         return self.clock.seconds() + self.defaults.timeout

@@ -17,7 +17,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.coordinator.node_inquiry import Poll
 from dynamo.core.quorum import JointQuorum, majority
-from dynamo.core.versions.bucket import Bucket, describe_name
+from dynamo.core.versions.bucket import INTENT, Bucket, describe_name
 from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet
 from dynamo.interfaces import ClusterView
 from dynamo.storage.state.node_state import BucketTable
@@ -85,10 +85,24 @@ class BucketRegister:
         states = [self.buckets.get(name), *(_state(name, r) for r in poll.answers.values())]
         latest = _merged(states)
         if any(state != latest for state in states):
-            lacking = await self._tell_all(latest, self._now() + READ_S, everyone=False)
-            if lacking is not None:
-                raise _too_few("look-up", name, *lacking)
+            # The members that store it now may know of a rival creation that is still on its way.
+            found = await self.spread(latest, self._now() + READ_S)
+            if found.generation == latest.generation and INTENT in dict(found.changes):
+                return latest.intend(dict(found.changes)[INTENT])
         return latest
+
+    async def spread(self, bucket: Bucket, until: float) -> Bucket:
+        """Tell most members a state that changes nothing for clients. Return it merged with theirs.
+
+        Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        """
+        self._require_time(bucket, until)
+        poll = Poll(self.clock)
+        lacking = await self._tell_all(bucket, poll, until, everyone=False)
+        if lacking is not None:
+            raise _too_few("look-up", bucket.name, *lacking)
+        theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
+        return _merged([bucket, self.buckets.get(bucket.name), *theirs])
 
     async def publish(self, bucket: Bucket, until: float) -> None:
         """Tell all members the new state of a bucket.
@@ -96,11 +110,8 @@ class BucketRegister:
         Return when every member that is up, and at least most members of the ring, have it on disk.
         Raises `QuorumNotMet` at `until`, in seconds of the clock.
         """
-        if self._now() >= until:
-            # This process may have been stopped for hours, and the client has given up long ago.
-            why = "this node took too long, so nothing was changed"
-            raise _too_few("change", bucket.name, self._quorums().shortfall(frozenset()), why)
-        lacking = await self._tell_all(bucket, until, everyone=True)
+        self._require_time(bucket, until)
+        lacking = await self._tell_all(bucket, Poll(self.clock), until, everyone=True)
         if lacking is not None:
             answered, why = lacking
             raise _too_few(
@@ -121,8 +132,14 @@ class BucketRegister:
         ring = self.view.ring
         return list(ring.ranking(ring.partition(NAMESPACE, name.encode())))
 
+    def _require_time(self, bucket: Bucket, until: float) -> None:
+        if self._now() >= until:
+            # This process may have been stopped for hours, and the client has given up long ago.
+            why = "this node took too long, so nothing was changed"
+            raise _too_few("change", bucket.name, self._quorums().shortfall(frozenset()), why)
+
     async def _tell_all(
-        self, bucket: Bucket, until: float, *, everyone: bool
+        self, bucket: Bucket, poll: Poll, until: float, *, everyone: bool
     ) -> tuple[tuple[int, int], str] | None:
         """Tell all members a state, until most members of the ring have stored it.
 
@@ -130,7 +147,7 @@ class BucketRegister:
         At `until`, return how many members have it, how many are needed, and why the others do not.
         Members that are not waited for are still told.
         """
-        began, me, poll = self._now(), self.view.name, Poll(self.clock)
+        began, me = self._now(), self.view.name
         # If this node fails before it has told anybody that a bucket is deleted, the others go on
         # to use the bucket. So this node stores the deletion last. Otherwise it would delete their
         # files when it is back. An entry, such as an access key, has no files, so its deletion is

@@ -11,6 +11,10 @@ files land in the same place, and a merge never undoes the success of either.
 the later creation, then the later stamp. So nodes can receive changes late, twice or in any order,
 and still agree. An old delete ends only the generation that it was meant for.
 
+A creation may fail half-way and arrive much later, when another creation of the same generation is
+in use. It must not undo the changes made since. So a request first tells most members its *intent*
+to create the bucket, with its stamp. A change ranks its own creation above the latest intent.
+
 A client that got no answer may repeat a change with the same retry key. So a state remembers the
 last changes that had one (`Bucket.changes`), also those of earlier generations.
 
@@ -54,6 +58,9 @@ buckets. They hold access keys and rights (`dynamo.core.access.entries`)."""
 
 CHANGES_MAX = 16
 """Number of changes that a bucket's state remembers because clients may repeat them."""
+
+INTENT = b"create"
+"""The id under which `Bucket.changes` has the stamp of the latest intent to create the bucket."""
 
 DOCUMENTS_BYTES_MAX = 128 * 1024
 """Size of all documents of a bucket together, in bytes. Every member keeps them in memory."""
@@ -133,7 +140,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     """Stamp of the deletion of the generation before this one, 0 if there was none."""
 
     made: int = 0
-    """Stamp of the creation of this generation."""
+    """Stamp of the creation of this generation. A change raises it above that of a rival."""
 
     @property
     def is_there(self) -> bool:
@@ -175,9 +182,27 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
         return _bucket_id(self.generation, self.name)
 
     @property
+    def last_stamp(self) -> int:
+        """Return the stamp that the next creation, change or deletion has to exceed."""
+        return max(self.stamp, self._made_unrivalled)
+
+    @property
+    def _made_unrivalled(self) -> int:
+        """The stamp with which this creation ranks above all others that were intended.
+
+        All nodes that know the same intent get the same result, so their documents still merge.
+        """
+        intended = dict(self.changes).get(INTENT, 0)
+        return intended + 1 if intended > self.made else self.made
+
+    @property
     def _origin(self) -> tuple[int, int]:
         """The generation and the creation that a state comes from."""
         return self.generation, self.made
+
+    def intend(self, stamp: int) -> Bucket:
+        """Return the same state, which says that a creation with this stamp may follow."""
+        return self.with_change(INTENT, stamp)
 
     def create(self, stamp: int, wall_ms: int, properties: BucketProperties) -> Bucket:
         """Return the state that starts the next generation. The bucket must not exist."""
@@ -195,7 +220,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
 
     def change(self, stamp: int, properties: BucketProperties) -> Bucket:
         """Return the same generation with other properties."""
-        return msgspec.structs.replace(self, stamp=stamp, properties=properties)
+        made = self._made_unrivalled
+        return msgspec.structs.replace(self, stamp=stamp, properties=properties, made=made)
 
     def delete(self, stamp: int) -> Bucket:
         """Return the same generation, marked as deleted."""
