@@ -23,6 +23,10 @@ class PeerClient(HTTPClient):
     all the rest.
     """
 
+    def __init__(self, agent: PeerAgent) -> None:
+        super().__init__(agent)
+        self._peer_agent = agent
+
     def request(  # type: ignore[override]
         self,
         method: str,
@@ -34,7 +38,7 @@ class PeerClient(HTTPClient):
         """Send a request with the body `data`. treq's other options are not supported."""
         fields = Headers({name: [value] for name, value in headers.items()}) if headers else None
         body: Any = data  # The agent takes it as it is.
-        return self._agent.request(method.encode(), url, fields, body)
+        return self._peer_agent.request(method.encode(), url, fields, body)
 
 
 def secured_address(address: str, certified: str) -> str:
