@@ -9,6 +9,7 @@
                                      lists, expiry, …
 
 All other headers are ignored, because they concern the connection, the client or the response.
+So are the headers that only describe the answer to a GET.
 The headers of a part of a form follow the same rules.
 """
 
@@ -57,6 +58,18 @@ _WITH_304 = frozenset((":cache-control", ":expires"))
 _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
 request (RFC 9110 §8.7), and Content-ID only the part of a form."""
+_OBSOLETE = frozenset((b"content-version", b"content-script-type", b"content-style-type"))
+"""Headers that HTTP has dropped. They say nothing about the bytes of a file."""
+_ANSWERED = frozenset(
+    (
+        b"content-security-policy",
+        b"x-dynamo-coordinator",
+        b"x-dynamo-replicas",
+        b"x-dynamo-siblings",
+        b"x-dynamo-version",
+    )
+)
+"""Headers that describe the answer to a GET. Programs that copy files send back what they got."""
 _PLAIN_TRANSFER = (b"binary", b"8bit", b"7bit")
 
 _CHECKED = frozenset(
@@ -121,7 +134,9 @@ def _demands(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
 def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
     """Raise the error for a header that has no effect here, unless it is harmless after all."""
     takes_meta = META_PREFIX in heeded
-    if name in _CONTENT or (takes_meta and name.startswith(META_PREFIX)):
+    if name in _CONTENT or name in _OBSOLETE or name in _ANSWERED:
+        return
+    if takes_meta and name.startswith(META_PREFIX):
         return
     if name == b"content-transfer-encoding" and value.lower() in _PLAIN_TRANSFER:
         return
