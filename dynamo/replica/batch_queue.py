@@ -18,9 +18,11 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from dynamo.core.versions.record import Record
 from dynamo.core.versions.size_limits import size_of
 from dynamo.errors import Overloaded, PeerBroke
 from dynamo.wire.error_codec import AGAIN, decode_error
+from dynamo.wire.first_release import Coordinate
 from dynamo.wire.peer_messages import ErrorReply, Merge, PeerReply, PeerRequest
 
 OPS_MAX = 256
@@ -220,5 +222,7 @@ class BatchQueue:
 
 
 def weight(op: Request) -> int:
-    """Return about how many bytes a request has on the wire. Only merges carry much data."""
+    """Return about how many bytes a request has on the wire. Only writes carry much data."""
+    if isinstance(op, Coordinate) and op.draft is not None:
+        return 100 + len(op.key) + size_of(Record({}, (op.draft.version("", 0, 0),)))
     return 100 + len(op.key) + size_of(op.record) if isinstance(op, Merge) else 100

@@ -25,8 +25,9 @@ from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable
 from dynamo.interfaces import SpokenVersions
 from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.http_client import peer_url, secured_address
+from dynamo.replica.older_peers import SINCE, call_older
 from dynamo.replica.timeout_queue import TimeoutQueue
-from dynamo.wire import control_messages, node_info, peer_messages
+from dynamo.wire import control_messages, first_release, node_info, peer_messages
 from dynamo.wire.member_certificates import certified_name
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
@@ -60,6 +61,7 @@ QUEUES: dict[type[PeerRequest], str] = {
     peer_messages.BucketMerge: "write",
     peer_messages.BucketForward: "pass",
     peer_messages.ChunksDiscard: "write",
+    first_release.Coordinate: "forward",
 }
 """The queue that each kind of request waits in."""
 IN_FLIGHT = {
@@ -72,6 +74,7 @@ IN_FLIGHT = {
     "agree": 4,
     "write": 1,
     "pass": 4,
+    "forward": 4,
 }
 """The number of batches of one queue that may be on their way to a peer at the same time."""
 OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
@@ -138,14 +141,23 @@ class RemoteReplica:
         self._protocol = protocol
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
-        name = QUEUES[type(op)]
+        kind = type(op)
+        if kind in SINCE and self._is_before(SINCE[kind]):
+            return call_older(self.name, op, self.call)
+        name = QUEUES[kind]
         return (self._queues.get(name) or self._add_queue(name)).call(op)
 
     def call_when_sent(
         self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
     ) -> Deferred[PeerReply]:
+        if kind in SINCE and self._is_before(SINCE[kind]):
+            return self.call(make())
         name = QUEUES[kind]
         return (self._queues.get(name) or self._add_queue(name)).call(make)
+
+    def _is_before(self, version: int) -> bool:
+        """Return True if the peer is known to speak only versions before this one."""
+        return self._protocol is not None and 0 < self._protocol.version_of(self.name) < version
 
     def _add_queue(self, name: str) -> BatchQueue:
         # Queues are made on demand: in a large cluster most members never talk to each other.

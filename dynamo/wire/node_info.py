@@ -65,7 +65,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """Their size in bytes."""
 
     format: int = 1
-    """The same as the first number in `speaks`. Commit 8391103 refuses any other than 1."""
+    """The oldest version of the protocol that the node accepts of members. Commit 8391103 refuses a
+    member with another number than 1."""
 
     seen: dict[str, tuple[MessageOrigin, ...]] = {}
     """The highest commits that the node saw from other members
@@ -112,9 +113,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     flooded: bool = False
     """True if more datagrams arrive at the node than it can read."""
 
-    is_raised: bool = False
-    """True if the node's release speaks older versions than `speaks` says, but the cluster has data
-    that members with such a version would damage."""
+    met: tuple[int, ...] = ()
+    """The versions of the releases before 0.2.0 that members of this cluster have run."""
 
     @property
     def versions(self) -> tuple[int, int]:

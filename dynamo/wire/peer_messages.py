@@ -11,9 +11,12 @@ of fields must never change.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
+from types import GenericAlias
+from typing import Any, Generic, TypeVar
 
 import msgspec
+from msgspec import defstruct
+from msgspec.msgpack import Decoder
 
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.core.versions.bucket import Bucket
@@ -41,6 +44,7 @@ from dynamo.wire.control_messages import StampAnswer as StampAnswer
 from dynamo.wire.control_messages import StampQuestion as StampQuestion
 from dynamo.wire.control_messages import StampRead as StampRead
 from dynamo.wire.control_messages import StampReply as StampReply
+from dynamo.wire.first_release import BucketMake, Coordinate, CoordinateReply
 
 FORMAT = b"\x01"
 """First byte of a batch without an origin."""
@@ -417,21 +421,41 @@ AnyReply = (
 )
 
 
-class _OpsEnvelope(msgspec.Struct, frozen=True, array_like=True):
-    origin: MessageOrigin
-    batch: list[AnyOp]
-
-
-class _RepliesEnvelope(msgspec.Struct, frozen=True, array_like=True):
-    origin: MessageOrigin
-    batch: list[AnyReply]
-
+FirstOp = Coordinate | BucketMake
+FirstReply = CoordinateReply | ErrorReply
+"""The messages that only members of the first release send."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_ops = msgspec.msgpack.Decoder(list[AnyOp])
-_replies = msgspec.msgpack.Decoder(list[AnyReply])
-_enveloped_ops = msgspec.msgpack.Decoder(_OpsEnvelope)
-_enveloped_replies = msgspec.msgpack.Decoder(_RepliesEnvelope)
+
+
+class _BatchDecoder(Generic[T]):
+    """Decodes batches of one union of messages, or else of the union of the first release."""
+
+    def __init__(self, usual: Any, first: Any) -> None:
+        self._decoders: dict[bytes, list[Decoder[Any]]] = {FORMAT: [], ENVELOPE: []}
+        for union in (usual, first):
+            batch = GenericAlias(list, union)
+            fields = [("origin", MessageOrigin), ("batch", batch)]
+            self._decoders[FORMAT].append(Decoder(batch))
+            self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
+
+    def open(self, data: bytes) -> tuple[MessageOrigin | None, list[T]]:
+        """Return the sender and the messages in a body. Raises `PeerBroke` if it is not valid."""
+        form, why = data[:1], ""
+        if form not in self._decoders:
+            raise PeerBroke("peer", "sent a batch of unknown format")
+        for decoder in self._decoders[form]:
+            try:
+                found = decoder.decode(memoryview(data)[1:])
+            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+                why = why or str(error)
+            else:
+                return (found.origin, found.batch) if form == ENVELOPE else (None, found)
+        raise PeerBroke("peer", f"sent a batch that does not decode: {why}")
+
+
+open_ops = _BatchDecoder[AnyOp | FirstOp](AnyOp, FirstOp).open
+open_replies = _BatchDecoder[AnyReply | FirstReply](AnyReply, FirstReply).open
 
 
 def encode(
@@ -443,36 +467,11 @@ def encode(
     return ENVELOPE + _encode((origin, batch))
 
 
-def open_ops(data: bytes) -> tuple[MessageOrigin | None, list[AnyOp]]:
-    """Return the sender and the requests in a body. Raises `PeerBroke` if the body is not valid."""
-    if data[:1] == ENVELOPE:
-        envelope = _decode(_enveloped_ops, data)
-        return envelope.origin, envelope.batch
-    return None, _decode(_ops, data)
-
-
-def open_replies(data: bytes) -> tuple[MessageOrigin | None, list[AnyReply]]:
-    """Return the sender and the replies in a body. Raises `PeerBroke` if the body is not valid."""
-    if data[:1] == ENVELOPE:
-        envelope = _decode(_enveloped_replies, data)
-        return envelope.origin, envelope.batch
-    return None, _decode(_replies, data)
-
-
-def decode_ops(data: bytes) -> list[AnyOp]:
+def decode_ops(data: bytes) -> list[AnyOp | FirstOp]:
     """Return the requests in a body. Raises `PeerBroke` if the body is not valid."""
     return open_ops(data)[1]
 
 
-def decode_replies(data: bytes) -> list[AnyReply]:
+def decode_replies(data: bytes) -> list[AnyReply | FirstReply]:
     """Return the replies in a body. Raises `PeerBroke` if the body is not valid."""
     return open_replies(data)[1]
-
-
-def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
-    if data[:1] not in (FORMAT, ENVELOPE):
-        raise PeerBroke("peer", "sent a batch of unknown format")
-    try:
-        return decoder.decode(memoryview(data)[1:])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise PeerBroke("peer", f"sent a batch that does not decode: {error}") from error

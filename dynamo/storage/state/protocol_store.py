@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
@@ -14,13 +12,19 @@ from dynamo.storage.disk.engine import Engine, Transaction
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.transaction import frees_space
 from dynamo.storage.records import accounting
+from dynamo.storage.state.store_format import raise_format
+from dynamo.wire.protocol import CONDITIONAL_WRITES
 from dynamo.wire.row_codec import Codec
 
 OLDEST_ROW = b"oldest protocol"
 """The row of `meta` that exists if the node has raised the oldest version that it speaks."""
 
-MEMBERS_ROW = b"protocols"
-"""The row of `meta` with the last known version of each member."""
+MEMBERS_ROW = b"protocols of members"
+"""The row of `meta` with the `KnownVersions`."""
+
+STORE_FORMATS = {CONDITIONAL_WRITES: 4}
+"""The format that a store gets with each oldest version, so that older releases do not start on it.
+"""
 
 log = make_logger()
 
@@ -29,11 +33,21 @@ class MemberVersion(msgspec.Struct, frozen=True, array_like=True):
     """The newest version that a member speaks, and the member's record that this is known from."""
 
     newest: int
+    """`UNKNOWN` if the member runs a release before 0.2.0, and has not said which one."""
+
     identity: int
     incarnation: int
 
 
-MEMBERS: Codec[dict[str, MemberVersion]] = Codec(dict[str, MemberVersion])
+class KnownVersions(msgspec.Struct, frozen=True, array_like=True):
+    """All that a node has learnt about the versions of other members."""
+
+    members: dict[str, MemberVersion] = {}
+    met: tuple[int, ...] = ()
+    """As in `NodeInfo`."""
+
+
+KNOWN: Codec[KnownVersions] = Codec(KnownVersions)
 
 
 @attrs.define
@@ -43,13 +57,14 @@ class ProtocolStore:
     engine: Engine
     committer: GroupCommitter
 
-    def load(self) -> tuple[int, dict[str, MemberVersion]]:
+    def load(self) -> tuple[int, KnownVersions]:
         """Return the raised oldest version or 0, and the versions of the members.
 
         A corrupt row counts as missing, because the other members tell both again.
         """
         members = self._read(MEMBERS_ROW)
-        return int.from_bytes(self._read(OLDEST_ROW)), MEMBERS.decode(members) if members else {}
+        known = KNOWN.decode(members) if members else KnownVersions()
+        return int.from_bytes(self._read(OLDEST_ROW)), known
 
     def save_oldest(self, version: int) -> Deferred[None]:
         """Store the oldest version that this node speaks, unless a higher one is stored."""
@@ -61,12 +76,14 @@ class ProtocolStore:
             except Corrupt:
                 stored = 0
             accounting.write_fact(txn, OLDEST_ROW, max(stored, version).to_bytes(4))
+            if version in STORE_FORMATS:
+                raise_format(txn, STORE_FORMATS[version])
 
         return self.committer.submit(job)
 
-    def save_members(self, members: Mapping[str, MemberVersion]) -> Deferred[None]:
+    def save_members(self, known: KnownVersions) -> Deferred[None]:
         """Store the versions of the members, for the next start."""
-        data = MEMBERS.encode(dict(sorted(members.items())))
+        data = KNOWN.encode(known)
         return self.committer.submit(
             frees_space(lambda txn: accounting.write_fact(txn, MEMBERS_ROW, data))
         )
