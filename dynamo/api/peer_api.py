@@ -35,13 +35,17 @@ from dynamo.errors import (
 from dynamo.replica.local import LocalReplica, fit_replies
 from dynamo.wire import node_info, peer_messages
 from dynamo.wire.error_codec import encode_error
+from dynamo.wire.first_release import Coordinate
 from dynamo.wire.gossip_codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 
 BATCH_BYTES_MAX = 16 * 1024 * 1024
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-CARRIERS = (peer_messages.Merge,)
+CARRIERS = (
+    Coordinate,
+    peer_messages.Merge,
+)
 """Requests that carry records. One that arrives very late could bring back a deleted file, so these
 are checked against the request fences."""
 BY_RING = (

@@ -8,13 +8,15 @@ publish nothing, and are told apart by their answer in the handshake.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from twisted.python.failure import Failure
 
 from dynamo.core.layout.layout import Layout
 from dynamo.core.swim.member import MemberRecord
+from dynamo.errors import StorageFault
 from dynamo.log import make_logger
-from dynamo.storage.state.protocol_store import MemberVersion, ProtocolStore
+from dynamo.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS, UNKNOWN, decode_version
 
@@ -36,16 +38,34 @@ class ProtocolVersions:
         layout: Callable[[], Layout],
     ) -> None:
         self._name, self.release, self._store, self._layout = name, release, store, layout
-        self._raised, self._members = store.load()
+        self._raised, known = store.load()
+        self._members = known.members
+        self.met = known.met
+        """The versions of the releases before 0.2.0 that members of this cluster have run."""
         self._counted: Layout | None = None
         """The layout for which `_common` holds. None if a member's version has changed since."""
         self._common = UNKNOWN
         self._is_saving = self._is_unsaved = False
 
     @property
+    def oldest(self) -> int:
+        """The oldest version that this node accepts of members."""
+        return max(self.release[0], self._raised)
+
+    @property
     def speaks(self) -> tuple[int, int]:
-        """The oldest and the newest version that this node speaks now."""
-        return max(self.release[0], self._raised), self.release[1]
+        """The oldest and the newest version that this node tells others."""
+        # The release with version 2 takes itself for version 1, and must not find this one too new.
+        is_hidden = self._raised <= RESERVED_DOTS
+        return self.release if is_hidden else (self.oldest, self.release[1])
+
+    @property
+    def has_had_first_release(self) -> bool:
+        """True if the first release has founded this cluster, or was a member of it."""
+        layout = self._layout()
+        # Its layouts have no key. A later one may have their birth as its key.
+        lacks_key = layout.version > 0 and layout.shared_key.isdigit()
+        return lacks_key or FORWARDED_WRITES in self.met
 
     def all_speak(self, version: int) -> bool:
         """Return True if all members of the ring speak `version`. Each request may ask this.
@@ -68,7 +88,7 @@ class ProtocolVersions:
         if name == self._name:
             return self.release[1]
         known = self._members.get(name)
-        return UNKNOWN if known is None else known.newest
+        return UNKNOWN if known is None else known.newest or self._likely_version()
 
     async def raise_oldest(self, version: int) -> None:
         """Refuse members that do not speak `version` from now on, also after a restart.
@@ -79,7 +99,7 @@ class ProtocolVersions:
         """
         if version > self._raised:
             await self._store.save_oldest(version)
-            self._raised = max(self._raised, version)
+            self._raised, self._counted = max(self._raised, version), None
 
     def is_refused(self, name: str) -> bool:
         """Return True if a member is known to be too old since `raise_oldest`."""
@@ -94,7 +114,7 @@ class ProtocolVersions:
                 f"{runs}, which is too {word} for release {my_release} on this node; do not skip a "
                 "release when you upgrade"
             )
-        if newest < self._raised:
+        if newest < self.oldest:
             return (
                 f"{runs}, which would damage data that later releases have written to this "
                 f"cluster; upgrade it to release {my_release}"
@@ -107,17 +127,22 @@ class ProtocolVersions:
         if known is not None and known.identity == member.identity:
             if member.incarnation < known.incarnation:
                 return
-            if newest == UNKNOWN and known.newest == RESERVED_DOTS:
+            if newest == UNKNOWN and known.newest <= RESERVED_DOTS:
                 return
-        self._note(member, newest or FORWARDED_WRITES)
+        self._note(member, newest)
 
     async def note_hello(self, member: MemberRecord, hello: NodeInfo) -> None:
         """Take over what a member of this cluster has said in a handshake."""
-        oldest, newest = hello.versions
+        newest = hello.versions[1]
         if decode_version(member.meta) == UNKNOWN and newest <= RESERVED_DOTS:
             self._note(member, newest)
-        if hello.is_raised and oldest <= self.release[1] and self._layout().knows(member.name):
-            await self.raise_oldest(oldest)
+        met = tuple(sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS}))
+        if met != self.met:
+            self.met, self._counted = met, None
+            self._save()
+        if self.oldest < hello.format <= self.release[1] and self._layout().knows(member.name):
+            with suppress(StorageFault):  # The next handshake tries again.
+                await self.raise_oldest(hello.format)
 
     def forget(self, name: str) -> None:
         """Forget a member that is gone for good."""
@@ -125,8 +150,17 @@ class ProtocolVersions:
             self._counted = None
             self._save()
 
+    def _likely_version(self) -> int:
+        """Return the version of a member with a release before 0.2.0 that has not answered yet.
+
+        A cluster has only one of these releases at a time.
+        """
+        is_first = self.has_had_first_release and RESERVED_DOTS not in self.met
+        return FORWARDED_WRITES if is_first and self._raised < RESERVED_DOTS else RESERVED_DOTS
+
     def _note(self, member: MemberRecord, newest: int) -> None:
-        is_news = newest != self.version_of(member.name)
+        known = self._members.get(member.name)
+        is_news = known is None or known.newest != newest
         self._members[member.name] = MemberVersion(newest, member.identity, member.incarnation)
         if is_news:
             self._counted = None
@@ -137,7 +171,7 @@ class ProtocolVersions:
         self._is_unsaved = self._is_saving
         if not self._is_saving:
             self._is_saving = True
-            self._store.save_members(self._members).addBoth(self._saved)
+            self._store.save_members(KnownVersions(self._members, self.met)).addBoth(self._saved)
 
     def _saved(self, outcome: Failure | None) -> None:
         self._is_saving = False

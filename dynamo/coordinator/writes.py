@@ -18,6 +18,7 @@ first asks most owners for their highest stamp, and takes a higher one.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import attrs
@@ -26,6 +27,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.coordinator.client_retries import ClientRetries
+from dynamo.coordinator.first_release import (
+    forward_or_reserve,
+    has_later_fields,
+    require_later_release,
+)
 from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S, NodeInquiry
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.reads import ReadCoordinator
@@ -121,6 +127,8 @@ class WriteCoordinator:
 
     async def _write(self, order: WriteOrder, since: int) -> WriteResult:
         terms = order.terms
+        if has_later_fields(order):
+            await require_later_release(self.replication.view.protocol, "this kind of file")
         preference = self.preferences.preference_list(
             order.bucket_id, order.key, terms.n, terms.strict
         )
@@ -170,7 +178,11 @@ class WriteCoordinator:
                 return order.result(stored.spread, stored.record, view.name)
             names = names[1:]
         began = self.clock.seconds()
-        node, reserved = await self._reserve(order, names, stamp, refusal)
+        reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
+        found = await forward_or_reserve(view, self.clock, order, names, stamp, reserve)
+        if isinstance(found, WriteResult):
+            return found
+        node, reserved = found
         known, took = reserved.record.replaced, self.clock.seconds() - began
         may_be_repeated = order.attempt is not None and took > RETRIED_S
         if may_be_repeated and len(known) >= REPLACED_MAX and min(known.values()) > stamp:

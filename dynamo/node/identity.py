@@ -214,9 +214,9 @@ class NodeIdentity:
             traffic=self.traffic(),
             s3=str(config.advertise.s3) if config.listen.s3 else "",
             speaks=self.protocol.speaks,
-            is_raised=self.protocol.speaks != self.protocol.release,
+            met=self.protocol.met,
             flooded=self._is_flooded(),
-            format=self.protocol.speaks[0],
+            format=self.protocol.oldest,
         )
 
     def _refill(self) -> Progress | None:

@@ -34,7 +34,9 @@ from dynamo.cluster.membership import Membership
 from dynamo.config import Config, ConfigError
 from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.coordinator.buckets.bucket_totals import BucketTotals
+from dynamo.coordinator.context_tokens import tokens_of_cluster
 from dynamo.coordinator.coordinator import Coordinator
+from dynamo.coordinator.first_release_requests import FirstReleaseRequests
 from dynamo.coordinator.listing import Lister
 from dynamo.coordinator.memory_budget import MemoryBudget
 from dynamo.coordinator.preference_cache import PreferenceCache
@@ -57,7 +59,6 @@ from dynamo.node.self_check import SelfCheck
 from dynamo.replica.chunk_keeper import ChunkKeeper
 from dynamo.replica.local import LocalReplica
 from dynamo.storage.disk.worker_threads import Run
-from dynamo.wire.context_token import ContextTokens, signing_key
 from dynamo.wire.peer_messages import Reserve
 
 
@@ -108,7 +109,7 @@ def build_coordinator(
         repairer=ReadRepair(grace=parts.grace, **asking),
         bodies=_bodies(parts.config, view, clock, rng, budget),
         lister=Lister(view=view, clock=clock, read=reader.read_stripped),
-        tokens=_tokens(parts.config, view),
+        tokens=tokens_of_cluster(parts.config.cluster.listed_secrets, view),
         encryption=_encryption(parts, buckets),
     )
 
@@ -126,19 +127,6 @@ def _bucket_limits(config: Config) -> BucketLimits:
 def _encryption(parts: NodeParts, buckets: BucketCoordinator) -> Encryption:
     secrets = parts.config.cluster.listed_secrets
     return Encryption(SealingKeys(buckets, secrets, parts.random_bytes), parts.random_bytes)
-
-
-def _tokens(config: Config, view: Membership) -> ContextTokens:
-    """Return the signer of context tokens, which all nodes must be able to verify.
-
-    It signs with the cluster's secret, or else with the random key that the first layout contains.
-    While a cluster is given a secret, the node accepts both.
-    """
-    secrets = [
-        None if secret is None else signing_key(secret.encode())
-        for secret in config.cluster.listed_secrets
-    ]
-    return ContextTokens(lambda: [secret or view.layout.shared_key for secret in secrets])
 
 
 def _bodies(
@@ -159,6 +147,7 @@ def _answer(local: LocalReplica, writer: WriteCoordinator, buckets: BucketCoordi
     """Let peers reserve dots, change buckets and keep chunks on this node."""
     local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
     local.handlers.update(buckets.handlers())
+    local.handlers.update(FirstReleaseRequests(writer, buckets).handlers())
     keeper = ChunkKeeper(writer.replication.records, writer.clock)
     local.handlers.update(keeper.handlers())
 

@@ -149,6 +149,8 @@ class ScriptedVersions:
 
     older: dict[str, int] = attrs.field(factory=dict)
     raised: int = 0
+    has_had_first_release: bool = False
+    met: tuple[int, ...] = ()
 
     def all_speak(self, version: int) -> bool:
         return version <= self.raised or not self.members_before(version)

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
+from dynamo.coordinator.first_release import fit_bucket
 from dynamo.coordinator.node_inquiry import Poll
 from dynamo.core.quorum import JointQuorum, majority
 from dynamo.core.versions.bucket import INTENT, Bucket, describe_name
@@ -110,6 +111,7 @@ class BucketRegister:
         Return when every member that is up, and at least most members of the ring, have it on disk.
         Raises `QuorumNotMet` at `until`, in seconds of the clock.
         """
+        bucket = await fit_bucket(self.view.protocol, self.buckets.get(bucket.name), bucket)
         self._require_time(bucket, until)
         lacking = await self._tell_all(bucket, Poll(self.clock), until, everyone=True)
         if lacking is not None:
