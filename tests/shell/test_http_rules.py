@@ -108,6 +108,31 @@ ROWS = [
         [200],
         body=BODY,
     ),
+    Row(
+        "9112 §3.2.2: a URL with a user is 400",
+        b"GET http://a@n1/ HTTP/1.1\r\n" + HOST + b"\r\n",
+        [400],
+        True,
+    ),
+    *(
+        Row(
+            f"9110 §4.2.3: {start!r} before a path is another path",
+            get().replace(K, start + K),
+            [404],
+        )
+        for start in (b"/", b"//", b"http://n1/")
+    ),
+    Row(
+        "9112 §7.1.1: blanks before a chunk extension are skipped",
+        put(b"Transfer-Encoding: chunked", body=b"3 \t; a = b\r\nabc\r\n0 ;c\r\n\r\n") + get(),
+        [200, 200],
+    ),
+    Row(
+        "9112 §7.1.1: blanks before no extension are 400",
+        put(b"Transfer-Encoding: chunked", body=b"3 \r\nabc\r\n0\r\n\r\n"),
+        [400],
+        True,
+    ),
     Row("9112 §5.1: space before the colon is 400", get(b"A : b"), [400], True),
     Row("9112 §5.2: a folded line is 400", get(b"A: b\r\n c"), [400], True),
     # RFC 9112: bodies.

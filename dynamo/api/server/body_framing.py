@@ -23,7 +23,7 @@ from dynamo.errors import BadRequest, TooLarge
 LINE_MAX = 1024
 """Bytes of the longest line that announces a chunk."""
 TRAILERS_MAX = 16 * 1024
-_SIZE = re.compile(rb"([0-9A-Fa-f]+)(?:;[\t\x20-\x7e\x80-\xff]*)?\r\n")
+_SIZE = re.compile(rb"([0-9A-Fa-f]+)(?:[ \t]*;[\t\x20-\x7e\x80-\xff]*)?\r\n")
 
 _SMALL = {b"%x" % size: size for size in range(1, 0x1000)}
 """Chunk sizes by the text that announces them. A look-up is faster than to parse the number."""
@@ -101,7 +101,8 @@ class ChunkedBody:
         self._kept = data[at : at + LINE_MAX + 1]
         if len(self._kept) >= LINE_MAX or b"\n" in self._kept:
             raise _bad()
-        if self._kept and _SIZE.match(self._kept.removesuffix(b"\r") + b"\r\n") is None:
+        rest = b"\n" if self._kept.endswith(b"\r") else b";\r\n"
+        if self._kept and _SIZE.match(self._kept + rest) is None:
             raise _bad()
 
     def _end(self, data: bytes, at: int) -> bytes | None:

@@ -30,6 +30,7 @@ HOST_BYTES_MAX = 515
 The S3 API looks for the node's name behind each dot. With thousands of dots this takes seconds."""
 END = b"\r\n\r\n"
 _BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
+_URL = re.compile(rb"[^:/]+://(?P<host>[^/?]*)/?(?P<rest>.*)", re.DOTALL)
 _HOST = re.compile(
     rb"(?:\[[0-9A-Za-z:.%~_-]+\]|(?:[0-9A-Za-z._~!$&'()*+;=-]|%[0-9A-Fa-f]{2})*)(?::[0-9]*)?"
 )
@@ -118,7 +119,14 @@ def parse(block: bytes) -> RequestHead:
         raise BadHead("The Host header must be one host, with or without a port.")
     if version == "1.0" and b"transfer-encoding" in seen.fields:
         raise BadHead("HTTP/1.0 has no transfer encodings.")
-    path, _, query = _origin_form(seen.target).partition(b"?")
+    target = seen.target
+    if target[:1] != b"/" and (url := _URL.fullmatch(target)):
+        # A client that takes this node for a proxy sends a full URL. Its host counts instead of the
+        # Host header (RFC 9112 §3.2.2).
+        if not url["host"] or not _is_host(url["host"]):
+            raise BadHead("The URL must have one host, with or without a port, and no user name.")
+        seen.fields[b"host"], target = url["host"], b"/" + url["rest"]
+    path, _, query = target.partition(b"?")
     return RequestHead(
         method=parser.get_method(),
         path=path,
@@ -209,18 +217,6 @@ def _feed(parser: HttpRequestParser, data: bytes) -> None:
         if isinstance(error.__context__, BadRequest):
             raise error.__context__ from None  # `_Seen` has raised it
         raise BadHead(f"This is not a valid HTTP/1.1 request: {error}.") from None
-
-
-def _origin_form(target: bytes) -> bytes:
-    """Return the path and query of a request's target.
-
-    A client that takes this node for a proxy sends a full URL, which is allowed (RFC 9112 §3.2.2).
-    """
-    if target[:1] == b"/" or b"://" not in target:
-        return target
-    _, _, rest = target.partition(b"://")
-    slash = rest.find(b"/")
-    return rest[slash:] if slash >= 0 else b"/"
 
 
 def _words(value: bytes | None) -> list[bytes]:

@@ -195,6 +195,9 @@ class Router(Resource):
         if found is not None:
             return found
         try:
+            if text.startswith("//"):
+                # Werkzeug would drop the slash. A proxy that forbids a path would let this through.
+                raise exceptions.NotFound
             return self._adapter.match(text, method, return_rule=True)
         except exceptions.MethodNotAllowed as wrong:
             allowed = tuple(sorted(wrong.valid_methods or ()))
