@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.retention.lifecycle import (
+    ABANDONED_DAYS,
     DAY_MS,
     FileReview,
     Filter,
@@ -18,7 +19,7 @@ from dynamo.core.retention.lifecycle import (
     encode_rules,
     end_of,
     expiry_of,
-    is_abandoned,
+    is_given_up,
 )
 from dynamo.core.versions.documents import make_documents
 from dynamo.core.versions.file_versions import DELETE_MARKER, FileVersion
@@ -79,7 +80,11 @@ def test_some_old_versions_are_kept_however_old() -> None:
     versions = [version(9 - i) for i in range(5)]
     kept = rule(noncurrent_days=1, noncurrent_kept=2)
     assert review([kept], 10**6, *versions)[0] == [None, None, None, "delete", "delete"]
-    assert review([rule(noncurrent_kept=3)], 10, *versions)[0] == [None] * 4 + ["delete"]
+
+
+def test_a_stored_rule_that_names_no_days_deletes_no_old_versions() -> None:
+    versions = [version(9 - i) for i in range(5)]
+    assert review([rule(noncurrent_kept=3)], 10**6, *versions)[0] == [None] * 5
 
 
 def test_a_delete_marker_goes_when_it_hides_nothing_any_more() -> None:
@@ -127,14 +132,21 @@ def test_a_filter_chooses_files(chosen: Filter, matches: bool) -> None:
 def test_a_disabled_rule_does_nothing() -> None:
     off = LifecycleRule(id="r", is_enabled=False, filter=Filter(prefix=""), days=1, abort_days=1)
     assert review([off], 10**6, version(0)) == ([None], False)
-    assert not is_abandoned([off], "k", 0, 10**6, DAY)
+    assert not is_given_up([off], "k", 0, 10 * DAY, DAY)
 
 
 def test_an_upload_is_given_up_some_days_after_it_began() -> None:
     rules = [rule(abort_days=2, filter=Filter(prefix="k"))]
-    assert [is_abandoned(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
-    assert not is_abandoned(rules, "x", 500, 10**6, DAY)
+    assert [is_given_up(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
+    assert not is_given_up(rules, "x", 500, 10 * DAY, DAY)
     assert abandonment_of(rules, "k", 500, DAY) == (2500, rules[0].id)
+
+
+def test_a_rule_can_keep_an_upload_longer_than_usual() -> None:
+    rules = [rule(abort_days=2 * ABANDONED_DAYS, filter=Filter(prefix="k"))]
+    assert is_given_up(rules, "x", 0, ABANDONED_DAYS * DAY, DAY)
+    assert not is_given_up(rules, "k", 0, 2 * ABANDONED_DAYS * DAY - 1, DAY)
+    assert is_given_up(rules, "k", 0, 2 * ABANDONED_DAYS * DAY, DAY)
 
 
 def test_real_days_end_at_midnight() -> None:

@@ -79,8 +79,7 @@ def test_the_link_of_the_documentation_is_valid_until_it_ends() -> None:
     assert is_valid(request, 1175139620)
     with pytest.raises(AccessDenied, match="not valid any more"):
         is_valid(request, 1175139621)
-    with pytest.raises(AccessDenied, match="within 7 days"):
-        is_valid(request, 1175139620 - 8 * 86400)
+    assert is_valid(request, 1175139620 - 365 * 86400), "only version 4 has a limit of 7 days"
 
 
 def test_a_client_cannot_add_headers_to_a_link() -> None:
@@ -95,7 +94,8 @@ def test_a_client_cannot_add_headers_to_a_link() -> None:
         ({}, "no_date"),
         ({"date": b"today"}, "no_date"),
         ({"date": b"Tue, 27 Mar 2007 19:56:42 +0000"}, "clock_differs"),
-        ({"date": b"Tue, 27 Mar 1907 19:36:42 +0000"}, "clock_differs"),
+        ({"date": b"Tue, 27 Mar 1907 19:36:42 +0000"}, "no_date"),
+        ({"date": b"Tue, 27 Mar 2007 19:36:42 +0000", "x-amz-date": b""}, "no_date"),
     ],
 )
 def test_refused_signatures_say_why(fields: dict[str, bytes], code: str) -> None:

@@ -385,6 +385,8 @@ def lifecycle(*rules: str) -> bytes:
 
 
 RULE = "<ID>r 1</ID><Status>Enabled</Status><Filter><Prefix>old/</Prefix></Filter>"
+NONCURRENT = "<NoncurrentVersionExpiration>{}</NoncurrentVersionExpiration>"
+NEWER = "<NewerNoncurrentVersions>3</NewerNoncurrentVersions>"
 DAYS = "<Expiration><Days>1</Days></Expiration>"
 
 
@@ -406,6 +408,19 @@ DAYS = "<Expiration><Days>1</Days></Expiration>"
             (400, "InvalidArgument"),
         ),
         ([RULE + "<Transition><Days>1</Days></Transition>"], (501, "NotImplemented")),
+        ([RULE + "<Transition><Date>20300101</Date></Transition>"], (400, "MalformedXML")),
+        ([RULE + NONCURRENT.format(NEWER)], (400, "InvalidArgument")),
+        # To skip a part of each of these rules would delete more than it says.
+        *(
+            ([rule], (400, "MalformedXML"))
+            for rule in (
+                RULE + NONCURRENT.format("<NoncurrentDays>1</NoncurrentDays><Newer>3</Newer>"),
+                RULE.replace("<Prefix>old/</Prefix>", "old/") + DAYS,
+                RULE.replace("old/", "<Key>old/</Key>") + DAYS,
+                RULE.replace("<Prefix>old/</Prefix>", "<And><Prefix/><Prefix>a</Prefix></And>")
+                + DAYS,
+            )
+        ),
     ],
 )
 def test_a_wrong_lifecycle_rule_is_refused(

@@ -48,6 +48,27 @@ class Client:
     """The signature by which the client has proved its key, if it did so."""
 
 
+class WrongSignature(AccessDenied):
+    """A signature that is not that of the request as it has arrived."""
+
+    def __init__(self, signature: ClientSignature | OldSignature, line: RequestLine) -> None:
+        changed = "the path or a header"
+        if isinstance(signature, ClientSignature):
+            host = line.fields.get(b"host", b"").decode("latin-1")
+            changed = (
+                f"the Host header, which arrived as {host!r}. It must be what the client sent, "
+                "with the port (in nginx: proxy_set_header Host $http_host)"
+            )
+        cause = "The secret of the key is wrong" + (", the link was changed" * signature.is_link)
+        super().__init__(
+            "wrong_signature",
+            f"The signature does not fit the request. {cause}, or a proxy has changed {changed}.",
+        )
+        texts = signature.describe(line).items()
+        self.signed = {name: text.decode("utf-8", "replace") for name, text in texts}
+        """What this node has signed for the comparison, by the names that AWS has for it."""
+
+
 NOBODY = Client("nobody")
 ADMIN = Client("admin")
 METRICS = Client("metrics")
@@ -92,7 +113,7 @@ class Credentials:
         if signature is not None:
             secret = self.keys.secret_of(signature.key_id, now)
             if not signature.is_made_with(secret, line):
-                raise _wrong_signature("request")
+                raise WrongSignature(signature, line)
             return Client("key", signature.key_id, signature)
         scheme, _, given = head.fields.get(b"authorization", b"").partition(b" ")
         if not scheme:
@@ -126,7 +147,10 @@ class Credentials:
         """
         secret = self.keys.secret_of(key_id, self.wall_clock())
         if not hmac.compare_digest(make_signature(secret), given):
-            raise _wrong_signature("form")
+            raise AccessDenied(
+                "wrong_signature",
+                "The signature does not fit the policy of the form. Check the secret of the key.",
+            )
         return Client("key", key_id)
 
     def frame_signer(self, client: Client) -> FrameSigner | None:
@@ -159,13 +183,6 @@ class Credentials:
         if not _equal(secret, self.keys.secret_of(key_id, self.wall_clock())):
             raise AccessDenied("wrong_secret", f"The secret of access key {key_id!r} is wrong.")
         return Client("key", key_id)
-
-
-def _wrong_signature(signed: str) -> AccessDenied:
-    return AccessDenied(
-        "wrong_signature",
-        f"The signature does not fit the {signed}. Check the secret of the key.",
-    )
 
 
 def _require_privacy(request: Request) -> None:

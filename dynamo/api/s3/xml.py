@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from xml.etree import ElementTree
 from xml.parsers import expat
 from xml.sax.saxutils import escape
 
+from dynamo.api.access.credentials import WrongSignature
 from dynamo.api.s3.errors import DECLARATION, XML, S3Error, code_of
 from dynamo.api.server.conditional import PreconditionFailed, RangeNotSatisfiable
 from dynamo.api.server.errors import Answer, NotForS3
@@ -72,6 +74,8 @@ def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
         details = {"RangeRequested": asked, "ActualObjectSize": str(error.size)}
     elif isinstance(error, PreconditionFailed):
         details = {"Condition": "If-Match" if b"if-match" in fields else "If-Unmodified-Since"}
+    elif isinstance(error, WrongSignature):
+        return "".join(element(name, value) for name, value in error.signed.items())
     else:
         return ""
     # XML cannot contain most characters that are not printable.
@@ -165,7 +169,32 @@ def _build(said: str) -> ElementTree.Element:
 def child_text(parent: ElementTree.Element, name: str) -> str | None:
     """Return the text of a child element, or None if there is no such child."""
     child = parent.find(name)
+    if child is not None and len(child):
+        raise S3Error(400, "MalformedXML", f"{name} has a text, but no elements of its own.")
     return None if child is None else child.text or ""
+
+
+def require_only(
+    parent: ElementTree.Element,
+    *single: str,
+    repeated: Collection[str] = (),
+    error: str = "MalformedXML",
+) -> None:
+    """Raise `S3Error` with the code `error` unless an element has only the children that it may.
+
+    Those in `single` may be there once. To skip a mistyped element could delete more than was
+    meant.
+    """
+    if (parent.text or "").strip():
+        raise S3Error(400, error, f"{parent.tag} has elements, but no text of its own.")
+    for name, count in Counter(child.tag for child in parent).items():
+        if name in repeated:
+            continue
+        if name not in single:
+            known = ", ".join((*single, *repeated))
+            raise S3Error(400, error, f"{parent.tag} has no element {name}. It can have: {known}.")
+        if count > 1:
+            raise S3Error(400, error, f"{parent.tag} can have the element {name} only once.")
 
 
 def refuse_others(parent: ElementTree.Element, *known: str) -> None:

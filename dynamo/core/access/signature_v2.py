@@ -9,17 +9,15 @@ from __future__ import annotations
 import base64
 import hmac
 from collections.abc import Iterable, Iterator
-from datetime import UTC
-from email.utils import parsedate_to_datetime
 from urllib.parse import unquote_to_bytes
 
 import attrs
 
 from dynamo.core.access.signature_v4 import (
-    LINK_S_MAX,
     Fields,
     RequestLine,
     decode_value,
+    read_http_date,
     require_recent,
     signed_in_query,
 )
@@ -55,6 +53,15 @@ class OldSignature:
 
     def is_made_with(self, secret: str, line: RequestLine) -> bool:
         """Return True if `secret` makes this signature for the request."""
+        made = (sign_old(secret, text) for text in self._texts(line))
+        return any(hmac.compare_digest(each, self.value) for each in made)
+
+    def describe(self, line: RequestLine) -> dict[str, bytes]:
+        """Return what a client has to sign for the request, by the name that AWS has for it."""
+        return {"StringToSign": next(self._texts(line))}
+
+    def _texts(self, line: RequestLine) -> Iterator[bytes]:
+        """Yield each "string to sign" that a client may have used."""
         # A link has the headers that were signed in its query. The client need not send them.
         fields = {**signed_in_query(line.query), **line.fields} if self.is_link else line.fields
         amz = b"".join(
@@ -70,13 +77,11 @@ class OldSignature:
         )
         query = b"&".join(n if v is None else n + b"=" + v for n, v in parts)
         about = (fields.get(b"content-md5", b""), fields.get(b"content-type", b""))
-        path, is_made = line.host_bucket + line.path, False
+        path = line.host_bucket + line.path
         # botocore signs a slash behind the name of a bucket that it does not send.
         for end in (b"", b"/") if path.count(b"/") == 1 else (b"",):
             resource = path + end + (b"?" + query if query else b"")
-            text = b"\n".join((line.method, *about, self.date, amz + resource))
-            is_made |= hmac.compare_digest(sign_old(secret, text), self.value)
-        return is_made
+            yield b"\n".join((line.method, *about, self.date, amz + resource))
 
 
 def _pieces(query: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
@@ -130,14 +135,10 @@ def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
         raise AccessDenied(
             "bad_credentials", "The Authorization header must be AWS, a space, ID:SIGNATURE."
         )
-    date = fields.get(b"x-amz-date") or fields.get(b"date", b"")
-    try:
-        moment = parsedate_to_datetime(date.decode("latin-1"))
-        made = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
-    except (ValueError, OverflowError):
-        raise AccessDenied(
-            "no_date", "A signed request needs a valid Date or X-Amz-Date header."
-        ) from None
+    date = fields.get(b"x-amz-date", fields.get(b"date", b""))
+    made = read_http_date(date)
+    if made is None:
+        raise AccessDenied("no_date", "A signed request needs a valid Date or X-Amz-Date header.")
     require_recent(made, now)
     # X-Amz-Date is signed among the other X-Amz-* headers instead.
     signed_date = b"" if b"x-amz-date" in fields else date
@@ -147,8 +148,8 @@ def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
 def _from_query(query: bytes, now: float) -> OldSignature:
     given = {name: unquote_to_bytes(value) for name, _, value in _pieces(query)}
     expires = given.get(b"Expires", b"")
-    if not expires.isdigit() or len(expires) > 11 or int(expires) > now + LINK_S_MAX:
-        raise AccessDenied("bad_expiry", "A link needs a time at which it ends, within 7 days.")
+    if not expires.isdigit() or len(expires) > 18:
+        raise AccessDenied("bad_expiry", "A link needs Expires, in seconds since 1970.")
     if int(expires) < now:
         raise AccessDenied("link_expired", "This link is not valid any more. Ask for a new one.")
     key_id = given.get(b"AWSAccessKeyId", b"").decode("latin-1")

@@ -13,6 +13,7 @@ import hmac
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -104,17 +105,26 @@ class ClientSignature:
                 return True
         return False
 
+    def describe(self, line: RequestLine) -> dict[str, bytes]:
+        """Return what a client has to sign for the request, by the names that AWS has for it."""
+        return {
+            "StringToSign": self._text(line.path, line),
+            "CanonicalRequest": self._canonical_request(line.path, line),
+        }
+
     def _text(self, path: bytes, line: RequestLine) -> bytes:
         """Return the "string to sign"."""
+        digest = hashlib.sha256(self._canonical_request(path, line)).hexdigest().encode()
+        return b"\n".join((ALGORITHM, self.time, self.scope, digest))
+
+    def _canonical_request(self, path: bytes, line: RequestLine) -> bytes:
         headers = b"".join(
             name + b":" + _SPACES.sub(b" ", line.fields.get(name, b"").strip()) + b"\n"
             for name in self.signed_headers
         )
         names = b";".join(self.signed_headers)
         query = _canonical_query(line.query)
-        whole = b"\n".join((line.method, path, query, headers, names, self.payload))
-        digest = hashlib.sha256(whole).hexdigest().encode()
-        return b"\n".join((ALGORITHM, self.time, self.scope, digest))
+        return b"\n".join((line.method, path, query, headers, names, self.payload))
 
 
 @attrs.define
@@ -191,14 +201,14 @@ def _from_query(line: RequestLine, now: float) -> ClientSignature:
         raise AccessDenied(
             "bad_link", "The link is not complete. Copy all of it, or make a new one."
         ) from None
-    if algorithm != ALGORITHM or not 1 <= lasts <= LINK_S_MAX:
+    if algorithm != ALGORITHM or lasts > LINK_S_MAX:
         raise AccessDenied(
-            "bad_link", "The link has a wrong algorithm, or is not valid for 1 second to 7 days."
+            "bad_link", "The link has a wrong algorithm, or is valid for more than 7 days."
         )
     key_id, scope = read_scope(credential)
     made = _seconds(time)
     _require_day(time, scope)
-    if now > made + lasts or now < made - CLOCK_S:
+    if lasts < 1 or now > made + lasts or now < made - CLOCK_S:
         raise AccessDenied("link_expired", "This link is not valid any more. Ask for a new one.")
     signed = tuple(names.split(b";"))
     _require_signed(signed, line.fields)
@@ -221,7 +231,7 @@ def make_link(
     `path` is percent-encoded, and the names and values in `parameters` are not. `host` has the
     port, as clients will send it.
     """
-    time = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%SZ").encode()
+    time = _time(now)
     scope = time[:8] + b"/us-east-1/s3/aws4_request"
     query = b"&".join(
         (
@@ -318,13 +328,25 @@ def _seconds(time: bytes) -> float:
         raise _undated() from None
 
 
-def _date_header(text: bytes) -> bytes:
-    """Return an HTTP date in the form of `X-Amz-Date`, or b"" if it is none."""
+def read_http_date(text: bytes) -> float | None:
+    """Return the date in a header as seconds since the epoch, None if it is none or is earlier."""
     try:
-        moment = datetime.strptime(text.decode("latin-1"), "%a, %d %b %Y %H:%M:%S GMT")
-    except ValueError:
-        return text
-    return moment.strftime("%Y%m%dT%H%M%SZ").encode()
+        moment = parsedate_to_datetime(text.decode("latin-1"))
+        moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
+    except (ValueError, OverflowError):
+        return None
+    return moment.timestamp() if moment.year >= 1970 else None
+
+
+def _date_header(text: bytes) -> bytes:
+    """Return an HTTP date in the form of `X-Amz-Date`, and any other text as it is."""
+    seconds = read_http_date(text)
+    return text if seconds is None else _time(seconds)
+
+
+def _time(seconds: float) -> bytes:
+    """Return seconds since the epoch in the form of `X-Amz-Date`."""
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ").encode()
 
 
 def _canonical_query(query: bytes) -> bytes:

@@ -26,7 +26,7 @@ LIFECYCLE = "lifecycle"
 DAY_MS = 24 * 60 * 60 * 1000
 
 ABANDONED_DAYS = 30
-"""Days after which an upload is given up although no rule says so."""
+"""Days after which an upload is given up if no rule names another time."""
 
 Form = Literal["", "Filter", "And"]
 
@@ -78,7 +78,9 @@ class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
     """Days for which a version is kept after a newer one was written."""
 
     noncurrent_kept: int | None = None
-    """Number of old versions that are kept however old they are."""
+    """Number of old versions that are kept however old they are.
+
+    Earlier releases have stored it without `noncurrent_days`. Such a rule deletes nothing."""
 
     abort_days: int | None = None
     """Days from the beginning of an upload until it is given up."""
@@ -144,20 +146,12 @@ def abandonment_of(
     return min(found, default=None)
 
 
-def is_abandoned(
-    rules: Sequence[LifecycleRule], key: str, begun_ms: int, now_ms: int, day_ms: int
-) -> bool:
-    """Return True if a rule gives up an upload for `key` that began at `begun_ms`."""
-    end = abandonment_of(rules, key, begun_ms, day_ms)
-    return end is not None and end[0] <= now_ms
-
-
 def is_given_up(
     rules: Sequence[LifecycleRule], key: str, begun_ms: int, now_ms: int, day_ms: int
 ) -> bool:
     """Return True if it is time to give up an upload, because of a rule or of its age."""
-    is_old = end_of(begun_ms, ABANDONED_DAYS, day_ms) <= now_ms
-    return is_old or is_abandoned(rules, key, begun_ms, now_ms, day_ms)
+    by_rule = abandonment_of(rules, key, begun_ms, day_ms)
+    return (end_of(begun_ms, ABANDONED_DAYS, day_ms) if by_rule is None else by_rule[0]) <= now_ms
 
 
 Action = Literal["hide", "delete"]
@@ -228,11 +222,11 @@ class FileReview:
         """Return True if a rule removes this version, which was replaced at `replaced_ms`."""
         for rule in self.rules:
             days, kept = rule.noncurrent_days, rule.noncurrent_kept
-            if not rule.is_enabled or (days is None and kept is None):
+            if not rule.is_enabled or days is None:
                 continue
             if self._old_count <= (kept or 0) or not rule.filter.matches(file.key, file.version):
                 continue
-            if days is None or self._is_over(replaced_ms, days):
+            if self._is_over(replaced_ms, days):
                 return True
         return False
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable
 from typing import Literal
@@ -15,7 +16,7 @@ from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.retention.object_lock import read_date
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
-from dynamo.api.s3.xml import child_text, element, parse, xml_answer
+from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.core.retention.lifecycle import (
     DAY_MS,
@@ -41,6 +42,8 @@ _DAYS_MAX = 2**31 - 1
 _ACTIONS = frozenset(
     ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 )
+_CONDITIONS = ("Prefix", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
+_WHOLE_NUMBER = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 _ABORT = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
 _TRANSITIONS = frozenset(("Transition", "NoncurrentVersionTransition"))
 
@@ -117,6 +120,8 @@ def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
 def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> LifecycleRule:
     parts = {each.tag: each for each in rule}
     if parts.keys() & _TRANSITIONS:
+        for date in rule.findall("Transition/Date"):
+            _read_date(date.text or "")
         raise S3Error(501, "NotImplemented", "There are no storage classes to move objects to.")
     rule_id, status = child_text(rule, "ID") or new_id(), child_text(rule, "Status")
     if len(rule_id) > ID_MAX:
@@ -161,6 +166,7 @@ def _read_filter(rule: ElementTree.Element) -> Filter:
         raise _malformed("A rule has either a Filter or a Prefix.")
     if chosen is None:
         return Filter(prefix=prefix, form="")
+    require_only(chosen, "And", *_CONDITIONS, repeated=("Tag",))
     both = chosen.find("And")
     if len(chosen) > 1:
         raise _malformed("A Filter has one condition. Put several into an element named And.")
@@ -172,6 +178,7 @@ def _read_filter(rule: ElementTree.Element) -> Filter:
 
 
 def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]) -> Filter:
+    require_only(parent, *_CONDITIONS, repeated=("Tag",))
     tags = []
     for tag in parent.findall("Tag"):
         name, value = child_text(tag, "Key"), child_text(tag, "Value")
@@ -183,9 +190,6 @@ def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]
     prefix = child_text(parent, "Prefix")
     if len((prefix or "").encode()) > KEY_BYTES_MAX:
         raise S3Error(400, "InvalidRequest", f"A prefix has at most {KEY_BYTES_MAX} bytes.")
-    known = {"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"}
-    if any(each.tag not in known for each in parent):
-        raise _malformed("A Filter has a condition that is not known.")
     sizes = [_read_number(parent, name) for name in ("ObjectSizeGreaterThan", "ObjectSizeLessThan")]
     if any(size is not None and size < 0 for size in sizes):
         raise _invalid("The sizes in a Filter must not be negative.")
@@ -224,9 +228,14 @@ def _read_noncurrent(found: ElementTree.Element | None) -> tuple[int | None, int
     """Return the days, and the number of versions to keep."""
     if found is None:
         return None, None
-    days, kept = None, _read_number(found, "NewerNoncurrentVersions")
-    if kept is None or found.find("NoncurrentDays") is not None:
-        days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
+    require_only(found, "NoncurrentDays", "NewerNoncurrentVersions")
+    kept = _read_number(found, "NewerNoncurrentVersions")
+    if kept is not None and found.find("NoncurrentDays") is None:
+        raise _invalid(
+            "NewerNoncurrentVersions needs NoncurrentDays, the days for which the other old "
+            "versions are kept."
+        )
+    days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
     if kept is not None and not 0 < kept <= KEPT_MAX:
         raise _invalid(f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}.")
     return days, kept
@@ -243,10 +252,9 @@ def _read_days(parent: ElementTree.Element, name: str, action: str) -> int:
 
 def _read_number(parent: ElementTree.Element, name: str) -> int | None:
     text = child_text(parent, name)
-    try:
-        return None if text is None else int(text[:20])
-    except ValueError:
-        raise _malformed(f"{name} is a whole number.") from None
+    if text is not None and _WHOLE_NUMBER.fullmatch(text) is None:
+        raise _malformed(f"{name} is a whole number.")
+    return None if text is None else int(text)
 
 
 def _read_date(text: str) -> int:
