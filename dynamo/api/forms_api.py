@@ -265,6 +265,8 @@ class FormsApi:
         if request.access.is_limited:
             with suppress(NoSuchBucket):
                 await self._coordinator.find_bucket(bucket)
+            if action in ("write", "DeleteObject"):
+                await request.access.look_at_file(bucket, key)
         request.access.require(action, bucket, key)
 
     async def _context(self, fields: Fields, bucket: str, key: str) -> Context | None:

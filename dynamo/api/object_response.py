@@ -35,6 +35,8 @@ LOOKS_MAX = 3
 DAY_S = 24 * 60 * 60
 
 _CONDITIONAL = (b"if-none-match", b"if-match", b"if-modified-since", b"if-unmodified-since")
+_WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
+"""Headers that a cache needs to renew its copy (RFC 9110 §15.4.5)."""
 _ACCEPTS = (b"Accept-Ranges", b"bytes")
 # Anyone may store an HTML file, and a browser would run its scripts with this node's origin. These
 # headers prevent that.
@@ -104,7 +106,8 @@ async def serve_version(
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
-    etag, stored = f'"{shown.etag or version.etag}"', shown.stored
+    etag = f'"{shown.etag or version.etag}"'
+    stored = _stored(version) if shown.stored is None else shown.stored
     modified_s = wall_ms_of(version.stamp) // 1000
     modified = http_date(modified_s)
     headers = [
@@ -116,10 +119,9 @@ async def serve_version(
     for name in _CONDITIONAL:
         if name in fields:
             if _not_modified(request, etag, modified_s):
-                kept = _stored(version, not_modified=True) if stored is None else []
-                return Answer(304, headers + kept)
+                return Answer(304, headers + [each for each in stored if each[0] in _WITH_304])
             break
-    headers += _stored(version) if stored is None else stored
+    headers += stored
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
     if shown.is_sandboxed:
         headers.append(_SANDBOX)
@@ -196,12 +198,11 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
     return outcome == "not_modified"
 
 
-def _stored(version: Version, *, not_modified: bool = False) -> Headers:
+def _stored(version: Version) -> Headers:
     """Return the headers that were stored with the file."""
     if not version.meta:
         return []
-    stored = stored_headers(version, not_modified=not_modified)
-    return [(name, header_value(value)) for name, value in stored]
+    return [(name, header_value(value)) for name, value in stored_headers(version)]
 
 
 def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:

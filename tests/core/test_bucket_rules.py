@@ -47,7 +47,7 @@ def table(place: Bucket) -> AccessTable:
 
 
 def allowed(
-    place: Bucket, action: str, stored: Acl | None = None, **values: str
+    place: Bucket, action: str, stored: Acl | None = None, is_key_free: bool = False, **values: str
 ) -> set[str | None]:
     """Return the clients that may do something. None stands for one without an access key."""
 
@@ -59,6 +59,7 @@ def allowed(
             key="a",
             values=lambda key: [values[key]] if key in values else (),
             stored=stored,
+            is_key_free=is_key_free,
         )
         return is_allowed(table(place), access)
 
@@ -96,7 +97,9 @@ def test_the_acl_of_a_bucket_lets_others_list_and_write(
 ) -> None:
     place = bucket(acl=encode_acl(acl(canned)))
     assert allowed(place, "ListBucket") == lists
-    assert allowed(place, "PutObject") == writes
+    for action in ("PutObject", "DeleteObject"):
+        assert allowed(place, action, is_key_free=True) == writes
+        assert allowed(place, action) == {OWNER, WRITER}, "the object of somebody else stays"
     assert allowed(place, "GetObject") == {OWNER, READER}, "the ACL of the object decides"
     assert allowed(place, "PutBucketAcl") == {OWNER}
 

@@ -198,6 +198,7 @@ class Node:
             self.table,
             Alone(),  # type: ignore[arg-type]
             key_share=0.5,
+            find_file=nothing,
         )
         for name in ("b", "else"):
             self.run(self.buckets.make(name, BucketProperties(), change=False))

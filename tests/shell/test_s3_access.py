@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import hmac
 import json
 from collections.abc import Mapping
@@ -100,8 +101,73 @@ def test_a_canned_acl_opens_a_bucket_to_those_it_names(
 ) -> None:
     bucket = users.make_bucket(x_amz_acl=canned)
     assert users.can("GET", bucket) == lists
-    assert users.can("PUT", f"{bucket}/k") == writes
+    stored = (
+        user
+        for user in (*users.keys, "")
+        if users.ask(user, "PUT", f"{bucket}/k{user}").status == 200
+    )
+    assert " ".join(user or "-" for user in stored) == writes
     assert users.can("GET", f"{bucket}?acl") == "main"
+
+
+def test_an_acl_lists_groups_first(users: Users) -> None:
+    shown = users.ask("main", "GET", users.make_bucket(x_amz_acl="public-read-write") + "?acl")
+    assert shown.texts("AccessControlList/Grant/Permission") == ["READ", "WRITE", "FULL_CONTROL"]
+
+
+def ways_to_change(bucket: str, key: str) -> list[tuple[str, str, bytes, dict[str, str], int]]:
+    """Return a request for each way to replace or delete a file."""
+    path, file = f"{bucket}/{key}", f"/v1/buckets{bucket}/objects/{key}"
+    names = ("bucket", bucket[1:].encode(), None), ("name", key.encode(), None)
+    forms = {
+        (bucket, S3_PORT): multipart(("key", key.encode(), None), ("file", b"new", "a")),
+        ("/update/file/", API_PORT): multipart(*names, ("file", b"new", "a")),
+        ("/delete/file/", API_PORT): multipart(*names),
+    }
+    many = f"<Delete><Object><Key>{key}</Key></Object></Delete>".encode()
+    digest = {"Content-MD5": base64.b64encode(hashlib.md5(many).digest()).decode()}
+    return [
+        ("PUT", path, b"new", {}, S3_PORT),
+        ("PUT", path, b"", {"x-amz-copy-source": f"{bucket}/source"}, S3_PORT),
+        ("DELETE", path, b"", {}, S3_PORT),
+        ("POST", f"{bucket}?delete", many, digest, S3_PORT),
+        ("PUT", file, b"new", {}, API_PORT),
+        ("DELETE", file, b"", {}, API_PORT),
+        *(
+            ("POST", to, body, {"Content-Type": kind}, port)
+            for (to, port), (body, kind) in forms.items()
+        ),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("owner", "user"),
+    [("main", "alt"), ("main", ""), ("third", "alt"), ("alt", "alt"), ("alt", "main")],
+)
+def test_write_in_an_acl_spares_the_files_of_others(users: Users, owner: str, user: str) -> None:
+    bucket, public = users.make_bucket(x_amz_acl="public-read-write"), {"x-amz-acl": "public-read"}
+    users.ask("main", "PUT", f"{bucket}/source", b"new", public)
+    for number in range(len(ways_to_change(bucket, ""))):
+        path, way = f"{bucket}/k{number}", ways_to_change(bucket, f"k{number}")[number]
+        etag = users.ask(owner, "PUT", path, b"old", public).headers["etag"]
+        answer = users.ask(user, *way)
+        is_kept = etag in users.ask("main", "GET", f"{bucket}?prefix=k{number}").texts(
+            "Contents/ETag"
+        )
+        assert is_kept == (user not in (owner, "main")), (way, answer)
+        assert (b"belongs to somebody else" in answer.body) == is_kept, (way, answer)
+
+
+def test_an_upload_in_parts_does_not_replace_what_another_stored_meanwhile(users: Users) -> None:
+    path = users.make_bucket(x_amz_acl="public-read-write") + "/k"
+    upload = f"{path}?uploadId=" + users.ask("alt", "POST", f"{path}?uploads").text("UploadId")
+    etag = users.ask("alt", "PUT", f"{upload}&partNumber=1", b"new").headers["etag"]
+    users.ask("main", "PUT", path, b"old")
+    part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    body = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+    assert users.ask("alt", "POST", upload, body).error == (403, "AccessDenied")
+    assert users.ask("main", "GET", path).body == b"old"
+    assert users.ask("alt", "DELETE", upload).status == 204
 
 
 def test_a_bucket_can_be_opened_to_single_users(users: Users) -> None:
@@ -186,6 +252,27 @@ def test_only_clients_that_may_list_learn_that_an_object_is_missing(users: Users
     assert users.ask("alt", "GET", path).error == (403, "AccessDenied")
     public = f"{users.make_bucket(x_amz_acl='public-read')}/missing"
     assert users.ask("", "GET", public).error == (404, "NoSuchKey")
+
+
+def test_a_client_that_may_list_a_prefix_learns_what_is_missing_there(users: Users) -> None:
+    bucket = users.make_bucket()
+    rule = {"Effect": "Allow", "Principal": "*", "Resource": f"arn:aws:s3:::{bucket[1:]}"}
+    rule |= {"Action": "s3:ListBucket", "Condition": {"StringLike": {"s3:prefix": "open/*"}}}
+    policy = json.dumps({"Statement": rule}).encode()
+    assert users.ask("main", "PUT", f"{bucket}?policy", policy).status == 204
+    for method in ("GET", "HEAD"):
+        assert users.ask("alt", method, f"{bucket}/open/k").status == 404
+        assert users.ask("alt", method, f"{bucket}/closed/k").status == 403
+        assert users.ask("alt", method, f"{bucket}/closed/k?prefix=open/").status == 403
+
+
+def test_a_policy_cannot_allow_something_to_all_but_one(users: Users) -> None:
+    bucket = users.make_bucket()
+    rule = {"NotPrincipal": {"AWS": users.keys["main"]["id"]}, "Action": "s3:ListBucket"}
+    for effect, error in (("Allow", (400, "MalformedPolicy")), ("Deny", (204, ""))):
+        policy = {"Statement": {**rule, "Effect": effect, "Resource": f"arn:aws:s3:::{bucket[1:]}"}}
+        answer = users.ask("main", "PUT", f"{bucket}?policy", json.dumps(policy).encode())
+        assert answer.error == error
 
 
 @pytest.mark.parametrize("query", ["", "?acl", "?tagging", "?attributes", "?versionId=null"])
@@ -500,7 +587,7 @@ def test_a_form_chooses_its_answer(users: Users) -> None:
     made = form.send({"success_action_status": "201"})
     assert (made.status, made.text("Key")) == (201, "up/a.txt")
     assert b"xmlns" not in made.body, "pages look for the bare names"
-    sent = form.send({"success_action_redirect": "https://example.com/done?x=1"})
+    sent = form.send({"success_action_redirect": "https://example.com/done?x=1"}, key="b")
     assert (sent.status, sent.headers["location"].partition("&")[0]) == (
         303,
         "https://example.com/done?x=1",

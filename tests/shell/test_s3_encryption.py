@@ -83,7 +83,7 @@ def without(name: str, **more: str) -> dict[str, str]:
         ({**MINE, **CLUSTERS}, "InvalidArgument"),
         ({SSE: "AES128"}, "InvalidArgument"),
         ({SSE: "aws:kms"}, "NotImplemented"),
-        ({**CLUSTERS, f"{SSE}-aws-kms-key-id": "k"}, "NotImplemented"),
+        ({**CLUSTERS, f"{SSE}-aws-kms-key-id": "k"}, "InvalidArgument"),
     ],
     ids=str,
 )
@@ -126,6 +126,17 @@ def test_an_upload_in_parts_is_encrypted(s3: S3Cluster, headers: dict[str, str])
     assert border.body == b"aaa" + SMALL[:6]
     second = s3.ask("GET", f"{upload.object_path}?partNumber=4", headers=reads)
     assert second.body == SMALL
+
+
+def test_a_part_is_copied_into_an_upload_with_a_customer_key(s3: S3Cluster) -> None:
+    s3.put("source", LARGE)
+    upload = s3.begin("copied part", **MINE)
+    part = s3.ask("PUT", upload.path(1), headers={"x-amz-copy-source": f"{BUCKET}/source", **MINE})
+    assert part.status == 200, part
+    parts = {1: part.text("ETag")}
+    assert upload.complete(parts, **OTHER).error == (400, "InvalidRequest")
+    assert upload.complete(parts, **MINE).status == 200
+    assert s3.ask("GET", upload.object_path, headers=MINE).body == LARGE
 
 
 @pytest.mark.parametrize("body", [SMALL, LARGE], ids=["small", "large"])

@@ -154,7 +154,7 @@ def test_owners_are_shown_on_demand(s3: S3Cluster) -> None:
     assert s3.ask("GET", f"{path}&list-type=2&fetch-owner=true").text("Contents/Owner/ID")
 
 
-@pytest.mark.parametrize("token", ["", "!", "AAAA%FF", "w7w"])
+@pytest.mark.parametrize("token", ["!", "AAAA%FF", "w7w"])
 def test_a_false_token_is_refused(s3: S3Cluster, token: str) -> None:
     answer = s3.ask("GET", f"{BOX}?list-type=2&continuation-token={token}")
     assert answer.error == (400, "InvalidArgument")
@@ -258,3 +258,9 @@ def test_a_file_whose_copies_are_all_damaged_is_listed_and_can_be_replaced() -> 
     cluster.cluster.pass_time(10)  # The owners learn that none of them has it.
     cluster.put("cat.jpg", b"purr", "photos")
     assert cluster.ask("GET", "/photos?list-type=2").texts("Contents/Size") == ["4"]
+
+
+def test_an_empty_token_asks_for_the_first_page(s3: S3Cluster) -> None:
+    first = s3.ask("GET", f"{BOX}?list-type=2&encoding-type=url")
+    answer = s3.ask("GET", f"{BOX}?list-type=2&encoding-type=url&continuation-token=")
+    assert (answer.status, answer.texts("Contents/Key")) == (200, first.texts("Contents/Key"))

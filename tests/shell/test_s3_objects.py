@@ -11,7 +11,7 @@ import pytest
 from awscrt import checksums as aws
 from awscrt.checksums import XXHash
 
-from tests.support.s3 import BUCKET, MIB, Answer, S3Cluster
+from tests.support.s3 import BUCKET, MIB, Answer, S3Cluster, request_of
 
 BODY = b"The quick brown fox"
 
@@ -61,8 +61,8 @@ def test_an_upload_without_a_checksum_gets_one(s3: S3Cluster) -> None:
         ({"Content-MD5": text(hashlib.md5(b"other").digest())}, "BadDigest"),
         ({"Content-MD5": text(b"short")}, "InvalidDigest"),
         ({"Content-MD5": ""}, "InvalidDigest"),
-        ({"x-amz-checksum-crc32": "AAAA"}, "InvalidRequest"),
-        ({"x-amz-checksum-crc32": "not base64"}, "InvalidRequest"),
+        ({"x-amz-checksum-crc32": "AAAA"}, "BadDigest"),
+        ({"x-amz-checksum-crc32": "not base64"}, "BadDigest"),
         ({f"x-amz-checksum-{n}": CHECKSUMS[n] for n in ("crc32", "sha1")}, "InvalidRequest"),
         ({"x-amz-sdk-checksum-algorithm": "CRC32"}, "InvalidRequest"),
         ({"x-amz-sdk-checksum-algorithm": "MD4"}, "InvalidRequest"),
@@ -101,6 +101,43 @@ def test_headers_and_metadata_are_kept_as_they_were_sent(s3: S3Cluster) -> None:
     for method in ("GET", "HEAD"):
         shown = s3.ask(method, f"/{BUCKET}/kept").headers
         assert {n: shown[n].encode("latin-1").decode() for n in kept} == kept
+
+
+@pytest.mark.parametrize(
+    ("sent", "kept"),
+    [
+        ("deflate, gzip", "deflate, gzip"),
+        ("deflate,gzip", "deflate,gzip"),
+        ("aws-chunked, deflate, gzip", "deflate, gzip"),
+        ("gzip, aws-chunked", "gzip"),
+        ("aws-chunked", None),
+    ],
+)
+def test_an_encoding_loses_only_aws_chunked(s3: S3Cluster, sent: str, kept: str | None) -> None:
+    s3.put("encoded", b"abc", content_encoding=sent, x_amz_content_sha256="UNSIGNED-PAYLOAD")
+    answer = s3.get("encoded")
+    assert (answer.body, answer.headers.get("content-encoding")) == (b"abc", kept)
+
+
+def test_a_cache_learns_how_long_its_copy_stays_fresh(s3: S3Cluster) -> None:
+    etag = s3.put("cached", cache_control="max-age=60", x_amz_meta_a="b").headers["etag"]
+    answer = s3.get("cached", if_none_match=etag)
+    assert (answer.status, answer.headers["cache-control"]) == (304, "max-age=60")
+    assert "x-amz-meta-a" not in answer.headers
+
+
+def test_an_upload_that_stalls_gets_the_error_that_clients_repeat(s3: S3Cluster) -> None:
+    stalled = request_of("PUT", f"/{BUCKET}/stalled", b"x" * 100_000)[:-1]
+    assert s3.send(stalled).error == (400, "RequestTimeout")
+    assert s3.get("stalled").status == 404
+
+
+def test_a_mistyped_version_in_a_bulk_delete_deletes_nothing(s3: S3Cluster) -> None:
+    s3.put("meant")
+    body = b"<Delete><Object><Key>meant</Key><VersionID>old</VersionID></Object></Delete>"
+    digest = {"Content-MD5": text(hashlib.md5(body).digest())}
+    assert s3.ask("POST", f"/{BUCKET}?delete", body, digest).error == (400, "MalformedXML")
+    assert s3.get("meant").status == 200
 
 
 def test_an_unknown_storage_class_is_an_error(s3: S3Cluster) -> None:

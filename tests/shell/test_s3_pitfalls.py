@@ -243,7 +243,7 @@ def test_the_source_of_a_copy_is_decoded_once(s3: S3Cluster) -> None:
         s3.put("decoded", b"", x_amz_copy_source=f"{BUCKET}/{sent}")
         assert s3.get("decoded").body == key.encode()
     upload = s3.begin("part")
-    assert upload.copy(1, f"{BUCKET}/decoded", "bytes=0-99").error == (400, "InvalidArgument")
+    assert upload.copy(1, f"{BUCKET}/decoded", "bytes=0-99").error == (400, "InvalidRange")
     assert upload.copy(1, f"{BUCKET}/decoded", "bytes=99-100").error == (400, "InvalidRequest")
 
 
@@ -517,6 +517,14 @@ def test_the_host_is_signed_with_its_port(signed: Signed) -> None:
     assert signed.send("GET", f"/{BUCKET}", b"", headers).status == 200
     other = signed.send("GET", f"/{BUCKET}", b"", {**headers, "Host": "localhost"})
     assert other.error == (403, "SignatureDoesNotMatch")
+    assert "Host header, which arrived as 'localhost'" in other.text("Message")
+    assert "\nhost:localhost\n" in other.text("CanonicalRequest")
+    assert other.text("StringToSign").startswith("AWS4-HMAC-SHA256\n")
+
+
+def test_the_host_of_a_full_url_counts_instead_of_the_header(signed: Signed) -> None:
+    headers = {**signed.sign("GET", "/?prefix=b"), "Host": "proxy"}
+    assert signed.send("GET", f"http://{signed.signer.host}?prefix=b", b"", headers).status == 200
 
 
 def test_headers_keys_and_clocks_are_checked(signed: Signed) -> None:

@@ -51,6 +51,9 @@ class ConditionValues:
     bucket_owner: str = ""
     """Id of the access key that owns the bucket, "" if nobody owns it."""
 
+    prefix: str | None = None
+    """The value of `s3:prefix`, None if the query has it."""
+
     def __call__(self, key: str) -> Iterable[str]:
         """Return the values for a condition key in small letters."""
         if key.startswith(_EXISTING_TAG):
@@ -59,6 +62,8 @@ class ConditionValues:
             return _one(self._requested_tags.get(key.removeprefix(_REQUEST_TAG)))
         if key == "s3:requestobjecttagkeys":
             return tuple(self._requested_tags)
+        if key == "s3:prefix" and self.prefix is not None:
+            return (self.prefix,)
         if key in _PARAMETERS:
             return _one(self._parameter(_PARAMETERS[key]))
         if key in _HEADERS or key.startswith("s3:x-amz-"):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 import attrs
@@ -11,15 +11,18 @@ from dynamo.api.access.condition_values import ConditionValues
 from dynamo.api.access.credentials import ADMIN, METRICS, NOBODY, Client, Credentials
 from dynamo.api.access.key_limits import admit
 from dynamo.api.access.route_rights import FOR_BROWSERS, Need, need_of
-from dynamo.api.server.access import RequestAccess, StoredRights
+from dynamo.api.server.access import RequestAccess, StoredRights, stored_rights
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import AccessCheck
+from dynamo.coordinator.coordinator import Coordinator
+from dynamo.coordinator.requests import RequestOptions
 from dynamo.core.access.access_table import AccessTable
-from dynamo.core.access.bucket_rules import Access, is_allowed, owner_of_upload
+from dynamo.core.access.bucket_rules import Access, is_allowed, is_guest_writer, owner_of_upload
 from dynamo.core.access.s3_actions import ACTIONS
 from dynamo.core.access.signature_v4 import FrameSigner
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
+from dynamo.core.versions.record import Version
 from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.interfaces import ClusterView
 from dynamo.storage.state.node_state import BucketTable
@@ -54,6 +57,9 @@ class Gate:
     key_share: float
     """The part of the connections and of the memory that the clients of one key may use."""
 
+    find_file: Callable[[str, str], Awaitable[Sequence[Version]]]
+    """Returns the present versions of a file, given its bucket and its key."""
+
     @property
     def table(self) -> AccessTable:
         """The keys and rights that this node knows."""
@@ -75,12 +81,12 @@ class Gate:
             return None
         if self.view.was_away():
             return self._check_later(request, need, route, arguments)
-        self._check_now(request, need, route, arguments)
-        if "bucket" in arguments:
+        rest = self._check_now(request, need, route, arguments)
+        if rest is None and "bucket" in arguments:
             bucket = _decode(arguments, "bucket")
             if not self.buckets.get(bucket).is_there:
                 return self._check_again(bucket, request, need, route, arguments)
-        return None
+        return rest
 
     def _known_client(self, request: Request) -> Client:
         """Return the client of a request, and `NOBODY` also if its credential is wrong."""
@@ -111,8 +117,9 @@ class Gate:
         self, request: Request, need: Need, route: str, arguments: Mapping[str, str]
     ) -> None:
         await self.view.catch_up()
-        self._check_now(request, need, route, arguments)
-        if "bucket" in arguments:
+        if (rest := self._check_now(request, need, route, arguments)) is not None:
+            await rest
+        elif "bucket" in arguments:
             bucket = _decode(arguments, "bucket")
             await self._check_again(bucket, request, need, route, arguments)
 
@@ -122,17 +129,19 @@ class Gate:
         """Check a request again if other nodes know its bucket, and this one may have missed it."""
         with suppress(NoSuchBucket):
             await self.credentials.keys.buckets.find(bucket)
-            self._check_now(request, need, route, arguments)
+            if (rest := self._check_now(request, need, route, arguments)) is not None:
+                await rest
 
     def _check_now(
         self, request: Request, need: Need, route: str, arguments: Mapping[str, str]
-    ) -> None:
+    ) -> Awaitable[None] | None:
+        """Check a request by what this node knows. The result is as that of `check`."""
         request.access = LimitedAccess(self, NOBODY, request)
         try:
             client = self.credentials.identify(request)
             self._admit(client, request)
             request.access = LimitedAccess(self, client, request)
-            self._check(client, need, request, arguments)
+            return self._check(client, need, request, arguments)
         except AccessDenied as denied:
             # Only after status 401 does a browser ask its user for another name and password.
             is_unknown = denied.code != "access_denied"
@@ -141,14 +150,17 @@ class Gate:
 
     def _check(
         self, client: Client, need: Need, request: Request, arguments: Mapping[str, str]
-    ) -> None:
+    ) -> Awaitable[None] | None:
         access = request.access
         if need == "read" and not arguments["key"]:
             need = "list"  # `/v1/buckets/{bucket}/objects/` lists files too.
         if need in _S3_NAMES or need in ACTIONS:
             bucket = _decode(arguments, "bucket")
             is_file = "key" in arguments and need != "list"
-            access.require(need, bucket, _decode(arguments, "key") if is_file else _prefix(request))
+            key = _decode(arguments, "key") if is_file else _prefix(request)
+            if need in ("write", "DeleteObject") and access.is_guest_writer(bucket, key):
+                return _require_of_guest(access, need, bucket, key)
+            access.require(need, bucket, key)
         elif need == "own bucket":
             access.require("configure", _decode(arguments, "bucket"))
         elif need == "see bucket":
@@ -163,6 +175,18 @@ class Gate:
             _require(client.kind in ("key", "admin"), client, "do this")
         elif need not in ("form", "identity"):
             _require(client is ADMIN, client, "do this", "the admin token")
+        return None
+
+
+async def _require_of_guest(access: RequestAccess, action: str, bucket: str, key: str) -> None:
+    await access.look_at_file(bucket, key)
+    access.require(action, bucket, key)
+
+
+async def find_file(coordinator: Coordinator, bucket: str, key: str) -> Sequence[Version]:
+    """Return the present versions of a file, for `Gate.find_file`."""
+    found = await coordinator.get(bucket, key, options=RequestOptions(quorum="strict"))
+    return found.record.siblings()
 
 
 def without_operators(check: AccessCheck | None) -> AccessCheck:
@@ -185,6 +209,9 @@ class LimitedAccess(RequestAccess):
     """The rights of a request's client."""
 
     is_limited = True
+
+    _free_keys: frozenset[tuple[str, str]] = frozenset()
+    """The buckets and keys under which `look_at_file` has found no file of somebody else."""
 
     def __init__(self, gate: Gate, client: Client, request: Request, s3_action: str = "") -> None:
         """`s3_action` is the action that a request to the S3 port is about."""
@@ -216,7 +243,32 @@ class LimitedAccess(RequestAccess):
         if needed == "configure" and self._client is ADMIN:
             return
         allowed = self._is_allowed(action, bucket, key, stored, now)
+        if not allowed and ACTIONS[self._name(action)].replaces:
+            self._explain_to_guest(bucket, key)
         _require(allowed, self._client, _WORDS[needed])
+
+    def _explain_to_guest(self, bucket: str, key: str) -> None:
+        if self.is_guest_writer(bucket, key) and (bucket, key) not in self._free_keys:
+            raise AccessDenied(
+                "access_denied" if self.key_id else "no_credentials",
+                "This file belongs to somebody else. The bucket's ACL only allows to store new "
+                "files, and to change one's own. Choose another name.",
+            )
+
+    def is_guest_writer(self, bucket: str, key: str) -> bool:
+        known = self._gate.buckets.get(bucket)
+        return is_guest_writer(self._gate.table, known, self._client.key_id, key)
+
+    async def look_at_file(self, bucket: str, key: str) -> None:
+        if self.is_guest_writer(bucket, key):
+            versions = await self._gate.find_file(bucket, key)
+            if all(map(self._is_own, versions)):
+                self._free_keys |= {(bucket, key)}
+
+    def _is_own(self, version: Version) -> bool:
+        rights = stored_rights(version)
+        acl = None if rights is None else rights.acl
+        return acl is not None and acl.owner == self._client.key_id
 
     def is_allowed(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
@@ -232,19 +284,22 @@ class LimitedAccess(RequestAccess):
         if not known.is_there:
             # Any key may learn that a bucket does not exist. On the S3 port, everybody may.
             return bool(self._s3_action) or self._client.kind == "key"
-        tags = {} if stored is None else stored.tags
+        tags, name = {} if stored is None else stored.tags, self._name(action)
+        # To learn that a file is missing is like a listing with its name as the prefix.
+        prefix = key if action == "ListBucket" else None
         return is_allowed(
             self._gate.table,
             Access(
                 bucket=known,
                 key_id=self._client.key_id,
-                action=self._name(action),
+                action=name,
                 key=key,
                 values=ConditionValues(
-                    self._request, self._client, now, tags, known.properties.owner
+                    self._request, self._client, now, tags, known.properties.owner, prefix
                 ),
                 stored=None if stored is None else stored.acl,
                 is_own_upload=stored is not None and stored.is_own_upload,
+                is_key_free=(bucket, key) in self._free_keys,
             ),
         )
 

@@ -164,6 +164,8 @@ class KeysApi:
         query = [] if wanted.version is None else [(b"version", wanted.version.encode())]
         url = (b"https://" if request.isSecure() else b"http://") + host + path
         if request.access.is_limited:
+            if wanted.method == "PUT":
+                await request.access.look_at_file(bucket, key)
             request.access.require("read" if wanted.method == "GET" else "write", bucket, key)
             key_id, now = request.access.key_id, self._wall_clock()
             if not key_id:

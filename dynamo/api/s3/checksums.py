@@ -126,7 +126,7 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
         found[name] = text = fields[field].decode("latin-1").strip()
         # The checksum of an object that was uploaded in parts may end in their number.
         if not _has_size(text.partition("-")[0], SIZES[name]):
-            raise S3Error(400, "InvalidRequest", f"The value of {HEADER}{name} is invalid.")
+            raise S3Error(400, "BadDigest", f"{HEADER}{name} is not such a checksum in base64.")
     if len(found) > 1:
         raise S3Error(400, "InvalidRequest", f"Send a single {HEADER} header, not {len(found)}.")
     return found

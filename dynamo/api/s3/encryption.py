@@ -33,7 +33,7 @@ def read_key(call: S3Call) -> bytes | None:
     customer_key = read_customer_key(call)
     chosen = call.header(HEADER)
     if chosen is None:
-        _refuse_kms(call)
+        _refuse_kms_settings(call)
         return customer_key
     if customer_key is not None:
         raise _invalid("A customer key cannot be combined with another kind of encryption.")
@@ -41,7 +41,7 @@ def read_key(call: S3Call) -> bytes | None:
         raise S3Error(501, "NotImplemented", f"Encryption by {chosen} (SSE-KMS) is not supported.")
     if chosen != _ALGORITHM:
         raise _invalid(f"{HEADER} must be {_ALGORITHM}.")
-    _refuse_kms(call)
+    _refuse_kms_settings(call)
     return CLUSTER_KEY
 
 
@@ -99,10 +99,13 @@ def refuse_on_reads(call: S3Call) -> None:
         raise _invalid(f"{HEADER} cannot be sent with this request.")
 
 
-def _refuse_kms(call: S3Call) -> None:
-    for name in ("aws-kms-key-id", "context", "bucket-key-enabled"):
-        if call.header(f"{HEADER}-{name}") not in (None, "false"):
-            raise S3Error(501, "NotImplemented", f"{HEADER}-{name} (SSE-KMS) is not supported.")
+def _refuse_kms_settings(call: S3Call) -> None:
+    """Refuse the settings of SSE-KMS in a request that does not choose it."""
+    for name in ("aws-kms-key-id", "context"):
+        if call.header(f"{HEADER}-{name}") is not None:
+            raise _invalid(f"{HEADER}-{name} belongs to SSE-KMS, which is not supported.")
+    if call.header(f"{HEADER}-bucket-key-enabled") not in (None, "false"):
+        raise S3Error(501, "NotImplemented", "Bucket keys (SSE-KMS) are not supported.")
 
 
 def _md5(key: bytes) -> str:

@@ -65,8 +65,14 @@ _BAD_REQUEST_CODES = {
     "customer_key_missing": "InvalidRequest",
     "customer_key_unused": "InvalidRequest",
     "bad_request": "InvalidRequest",
-    "request_timeout": "RequestTimeout",
 }
+_CODES_OF_400 = {
+    "request_timeout": "RequestTimeout",
+    "headers_too_large": "RequestHeaderSectionTooLarge",
+    "uri_too_long": "RequestHeaderSectionTooLarge",
+}
+"""Errors for which HTTP has a status of its own. AWS answers 400, and clients go by that."""
+
 _CODES: dict[type[BaseException], str] = {
     NoSuchBucket: "NoSuchBucket",
     NoSuchFile: "NoSuchKey",
@@ -94,6 +100,8 @@ def code_of(error: BaseException) -> tuple[int, str]:
     if isinstance(error, AccessDenied):
         return _ACCESS_CODES.get(error.code, (403, "AccessDenied"))
     if isinstance(error, BadRequest):
+        if error.code in _CODES_OF_400:
+            return 400, _CODES_OF_400[error.code]
         return status, _BAD_REQUEST_CODES.get(error.code, "InvalidArgument")
     if isinstance(error, TooLarge):
         return 400, "EntityTooLarge"

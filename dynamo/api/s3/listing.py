@@ -83,7 +83,7 @@ def _fields_of_v1(call: S3Call, page: Page, encode: Encoder) -> list[str]:
 def _start_of_v2(call: S3Call) -> str:
     """Return the key to start behind in version 2."""
     token = call.query.get("continuation-token")
-    return call.query.get("start-after", "") if token is None else decode_token(token)
+    return call.query.get("start-after", "") if not token else decode_token(token)
 
 
 def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:

@@ -266,6 +266,9 @@ class S3Api:
                     return operation
                 raise
             require_owner(call, bucket, "x-amz-expected-bucket-owner")
+            is_change = call.key and ACTIONS[action].replaces
+            if is_change and request.access.is_guest_writer(call.bucket, call.key):
+                await request.access.look_at_file(call.bucket, call.key)
         return operation
 
     def find(self, call: S3Call) -> tuple[Operation, str]:

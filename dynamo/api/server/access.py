@@ -78,6 +78,16 @@ class RequestAccess:
         """
         return True
 
+    def is_guest_writer(self, bucket: str, key: str) -> bool:
+        """Return True if the client's right to change a file depends on who owns the file."""
+        return False
+
+    async def look_at_file(self, bucket: str, key: str) -> None:
+        """Find out who owns a file, if the client's right to replace or delete it depends on that.
+
+        Without this, `require` takes the file for that of somebody else.
+        """
+
     def require_stored(self, bucket: str, key: str, version: Version) -> None:
         """Raise `AccessDenied` if a client that may read a bucket's files may not read this one.
 

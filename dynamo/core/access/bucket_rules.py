@@ -109,6 +109,9 @@ class Access:
     """True if the action is about an object that the client uploads now, and not for the owner of
     the bucket."""
 
+    is_key_free: bool = False
+    """True if a look has shown that the key has no object, or one that the client owns."""
+
 
 def rules_of(bucket: Bucket) -> BucketRules:
     """Return what a bucket's documents say about access."""
@@ -149,7 +152,20 @@ def is_allowed(table: AccessTable, access: Access) -> bool:
         return True
     if action.kind == "object" or not rules.has_acls:
         return False
+    if action.replaces and not access.is_key_free:
+        return False
     return _is_allowed_by_acl(rules.acl, rules, action, key_id)
+
+
+def is_guest_writer(table: AccessTable, bucket: Bucket, key_id: str | None, key: str) -> bool:
+    """Return True if the bucket's ACL lets a client write that has no right of its own to do so.
+
+    For such a client, `Access.is_key_free` matters.
+    """
+    if not bucket.properties.document(ACL) or table.has_right(key_id, bucket, "write", key):
+        return False
+    rules = rules_of(bucket)
+    return rules.has_acls and _is_allowed_by_acl(rules.acl, rules, ACTIONS["PutObject"], key_id)
 
 
 def owner_of_upload(table: AccessTable, bucket: Bucket, key_id: str | None, key: str) -> str | None:

@@ -114,7 +114,8 @@ def _check_form(condition: Any) -> None:
 
 def _moment(text: Any) -> float:
     try:
-        moment = datetime.fromisoformat(text)
+        # Python also reads a space in the place of the T, which ISO 8601 does not allow.
+        moment = datetime.fromisoformat("" if " " in text else text)
     except (TypeError, ValueError):
         raise BadFormPolicy(f"Invalid 'expiration' value: '{text}'") from None
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()

@@ -13,7 +13,7 @@ import attrs
 
 from dynamo.core.access.access_table import Action
 
-Permission = Literal["FULL_CONTROL", "READ", "WRITE", "READ_ACP", "WRITE_ACP"]
+Permission = Literal["READ", "WRITE", "READ_ACP", "WRITE_ACP", "FULL_CONTROL"]
 """The rights that an ACL grants. `FULL_CONTROL` is all the others together."""
 
 PERMISSIONS: tuple[Permission, ...] = get_args(Permission)
@@ -37,6 +37,10 @@ class S3Action:
     alias: str = ""
     """The name in bucket policies, if S3 has no name of its own for this action."""
 
+    replaces: bool = False
+    """True if the action replaces or deletes the object that has the key. The bucket's ACL allows
+    this only if there is no such object, or if the client owns it."""
+
 
 _READ = S3Action("read", "object", "READ")
 _READ_ACL = S3Action("read", "object", "READ_ACP")
@@ -44,6 +48,7 @@ _READ_MORE = S3Action("read", "object")
 _CHANGE_ACL = S3Action("configure", "object", "WRITE_ACP")
 _CHANGE = S3Action("write", "object")
 _WRITE = S3Action("write", "write", "WRITE")
+_REPLACE = S3Action("write", "write", "WRITE", replaces=True)
 _LIST = S3Action("list", "bucket", "READ")
 _SEE = S3Action("see")
 _CONFIGURE = S3Action("configure")
@@ -68,10 +73,10 @@ ACTIONS: dict[str, S3Action] = {
     "PutObjectRetention": _CHANGE,
     "PutObjectLegalHold": _CHANGE,
     "BypassGovernanceRetention": S3Action("configure", "write"),
-    "PutObject": _WRITE,
+    "PutObject": _REPLACE,
     "AbortMultipartUpload": _WRITE,
     "ListMultipartUploadParts": _WRITE,
-    "DeleteObject": _WRITE,
+    "DeleteObject": _REPLACE,
     "DeleteObjectVersion": S3Action("write", "write"),
     "ListBucket": _LIST,
     "ListBucketVersions": _LIST,

@@ -64,7 +64,7 @@ async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number
     pieces = store.coordinator.stream(found, version, start, stop, from_key)
     source = StreamedBody(_while_client_stays(call, pieces), stop - start)
     body = CheckedBody(source, SentDigests(), upload.algorithm, store.aside)
-    part = Upload(body=body, describe=lambda: describe(body, key))
+    part = Upload(body=body, key=key, describe=lambda: describe(body, key))
     answer = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
     answer.headers.extend(source_headers(found))
     return answer
@@ -109,6 +109,12 @@ async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size:
     others = sum(each.size for each in stored if each.key != upload.part(number))
     if others + size > FILE_BYTES_MAX:
         raise TooLarge("object", FILE_BYTES_MAX)
+
+
+def require_customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> None:
+    """Raise `S3Error` if a request that needs no customer key has another one than its upload."""
+    if read_customer_key(call) is not None:
+        _customer_key(store, call, upload)
 
 
 def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes | None:
@@ -162,6 +168,6 @@ def _source_range(call: S3Call, size: int) -> tuple[int, int]:
         )
     if last >= size:
         raise S3Error(
-            400, "InvalidArgument", f"The range ends outside the source, which has {size} bytes."
+            400, "InvalidRange", f"The range ends outside the source, which has {size} bytes."
         )
     return first, last + 1

@@ -11,7 +11,7 @@ from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.rights.stored import change_stored, find_allowed
 from dynamo.api.s3.store import S3Store, version_headers
 from dynamo.api.s3.uploads import read_document
-from dynamo.api.s3.xml import child_text, element, parse, refuse_others, xml_answer
+from dynamo.api.s3.xml import child_text, element, parse, refuse_others, require_only, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.core.retention.object_lock import (
     LEGAL_HOLD,
@@ -61,6 +61,7 @@ async def get_lock(store: S3Store, call: S3Call) -> Answer:
 async def put_lock(store: S3Store, call: S3Call) -> Answer:
     """Set the retention that new objects get. The bucket must have versioning."""
     root = parse(await read_document(store, call, _BYTES_MAX), "ObjectLockConfiguration")
+    require_only(root, "ObjectLockEnabled", "Rule")
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise _malformed("ObjectLockEnabled must be Enabled.")
     text = encode_lock(None)

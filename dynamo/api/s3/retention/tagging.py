@@ -29,9 +29,9 @@ _BYTES_MAX = 64 * 1024
 
 
 async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
-    """Return the tags of an object."""
+    """Return the tags of an object, sorted by their keys."""
     found, version = await find_allowed(store, call)
-    answer = _tags_answer(tags_of(version))
+    answer = _tags_answer(dict(sorted(tags_of(version).items())))
     answer.headers.extend(version_headers(found.version_id))
     return answer
 

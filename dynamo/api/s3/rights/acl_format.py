@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.rights.users import Users, find_by_email, find_user, user_parts
-from dynamo.api.s3.xml import child_text, element, parse, xml_answer
+from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.core.access.acl import (
     ALL_KEYS,
@@ -38,12 +38,12 @@ _SCHEMA = "http://www.w3.org/2001/XMLSchema-instance"
 
 
 def acl_answer(acl: Acl, users: Users) -> Answer:
-    """Return the response that shows an ACL."""
+    """Return the response that shows an ACL. Groups come before users."""
     grants = "".join(
         element(
             "Grant", None, _grantee(grant.grantee, users), element("Permission", grant.permission)
         )
-        for grant in acl.grants
+        for grant in sorted(acl.grants, key=lambda grant: grant.grantee not in GROUPS)
     )
     owner = element("Owner", None, user_parts(users, acl.owner))
     return xml_answer(
@@ -111,8 +111,9 @@ def acl_of_body(data: bytes, owner: str, users: Users) -> Acl:
         raise _malformed("The ACL needs an Owner and an AccessControlList.")
     if find_user(users, child_text(named, "ID") or "") != owner:
         raise S3Error(403, "AccessDenied", "An ACL cannot change the owner.")
+    require_only(listed, repeated=("Grant",), error="MalformedACLError")
     grants = []
-    for grant in listed.findall("Grant"):
+    for grant in listed:
         grantee, permission = grant.find("Grantee"), child_text(grant, "Permission")
         if grantee is None or permission not in PERMISSIONS:
             raise _malformed("Each Grant needs a Grantee and a valid Permission.")

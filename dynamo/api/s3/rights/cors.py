@@ -14,7 +14,7 @@ from dynamo.api.s3.configuration import change_configuration, read_configuration
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
-from dynamo.api.s3.xml import child_text, element, parse, xml_answer
+from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request_head import FIELDS_MAX
 from dynamo.core.access.cors import (
@@ -64,14 +64,19 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
     If everybody may do everything (`is_open`), refuse changes by other pages. They could reach a
     node that only the visitor's machine can reach.
     """
-    request, rule = call.request, None
+    request, is_allowed = call.request, False
     origin = call.header("origin")
     if origin is not None and call.bucket:
-        rule = find_rule(await _rules(store, call), origin, call.method)
+        rules = await _rules(store, call)
+        rule = find_rule(rules, origin, call.method)
+        is_allowed = rule is not None
+        if method := call.header("access-control-request-method"):
+            # AWS answers for this method also outside a preflight. No page can send the header.
+            rule = find_rule(rules, origin, method)
         if rule is not None:
             request.more_headers += tuple(_encoded(rule, origin))
     is_change = call.method not in ("GET", "HEAD")
-    if is_open and rule is None and is_change and is_from_other_site(request.head.fields):
+    if is_open and not is_allowed and is_change and is_from_other_site(request.head.fields):
         raise S3Error(
             403, "AccessDenied", "A web page of another site may only do what a CORS rule allows."
         )
@@ -88,7 +93,8 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Replace the rules of a bucket."""
     root = parse(await read_document(store, call, _BODY_BYTES_MAX), "CORSConfiguration")
-    rules = [_read_rule(each) for each in root.findall("CORSRule")]
+    require_only(root, repeated=("CORSRule",))
+    rules = [_read_rule(each) for each in root]
     if not 0 < len(rules) <= RULES_MAX:
         raise _malformed(f"A bucket has 1 to {RULES_MAX} CORS rules.")
     await change_configuration(store, call, {CORS: encode_rules(rules)})

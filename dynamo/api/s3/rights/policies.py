@@ -58,6 +58,13 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
     except UnicodeDecodeError:
         raise S3Error(400, "MalformedPolicy", "The policy is not valid UTF-8.") from None
     policy = parse_policy(text, call.bucket)
+    if any(each.effect == "allow" and each.principals.is_negated for each in policy.statements):
+        raise S3Error(
+            400,
+            "MalformedPolicy",
+            "NotPrincipal needs the Effect Deny. With Allow it would let in everybody else, also "
+            "clients without a key.",
+        )
     unknown = sorted(policy.key_ids - store.users.keys())
     if unknown:
         raise S3Error(
