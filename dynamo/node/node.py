@@ -513,7 +513,7 @@ class Node(Service):
         )
         if self.asks_for_keys:
             requires_tls = bool(self._preparation.certificate_secrets)
-            gate = build_gate(self._parts, keys, requires_tls=requires_tls)
+            gate = build_gate(self._parts, self.coordinator, keys, requires_tls=requires_tls)
         apis = build_apis(
             coordinator=self.coordinator,
             keys=keys,

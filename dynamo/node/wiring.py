@@ -14,7 +14,7 @@ from dynamo import __version__
 from dynamo.api.access.access_api import AccessApi
 from dynamo.api.access.audit_log import AuditLog
 from dynamo.api.access.credentials import Credentials
-from dynamo.api.access.gate import Gate
+from dynamo.api.access.gate import Gate, find_file
 from dynamo.api.access.keys_api import KeysApi
 from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.api.console_api import ConsoleApi
@@ -171,7 +171,9 @@ def _client_ports(config: Config) -> tuple[set[str], set[str]]:
     return apis, {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
 
 
-def build_gate(parts: NodeParts, keys: AccessKeys, *, requires_tls: bool) -> Gate:
+def build_gate(
+    parts: NodeParts, coordinator: Coordinator, keys: AccessKeys, *, requires_tls: bool
+) -> Gate:
     """Return the access control of the clients' ports."""
     cluster = parts.config.cluster
     credentials = Credentials(
@@ -181,7 +183,8 @@ def build_gate(parts: NodeParts, keys: AccessKeys, *, requires_tls: bool) -> Gat
         cluster.metrics_token,
         requires_tls=requires_tls,
     )
-    return Gate(credentials, parts.buckets, parts.view, parts.config.limits.key_share)
+    share = parts.config.limits.key_share
+    return Gate(credentials, parts.buckets, parts.view, share, partial(find_file, coordinator))
 
 
 def build_audit(config: Config, wall_clock: Callable[[], float]) -> Audit | None:

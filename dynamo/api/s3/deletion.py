@@ -18,7 +18,7 @@ from dynamo.api.s3.errors import S3Error, code_of
 from dynamo.api.s3.retention.object_lock import may_bypass, require_unlocked
 from dynamo.api.s3.store import READS, WRITES, S3Store, version_headers
 from dynamo.api.s3.uploads import read_document, refuse_unsupported
-from dynamo.api.s3.xml import child_text, element, parse, xml_answer
+from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.coordinator.requests import require_recent_read
 from dynamo.coordinator.unfinished_uploads import gather
@@ -145,6 +145,7 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
     for each in asked:
         if not child_text(each, "Key"):
             raise S3Error(400, "MalformedXML", "Each Object needs a Key.")
+        require_only(each, "Key", "VersionId", "ETag", "Size", "LastModifiedTime")
         if any(each.find(name) is not None for name in ("ETag", "Size", "LastModifiedTime")):
             raise S3Error(501, "NotImplemented", "Conditions on a DELETE are not supported.")
     await store.coordinator.find_bucket(call.bucket)
@@ -176,7 +177,8 @@ async def _delete_one(
         elements.append(element("VersionId", version_id))
     try:
         action = "DeleteObjectVersion" if version_id else "DeleteObject"
-        call.request.access.require(action, call.bucket, check_object_key(key))
+        await call.request.access.look_at_file(call.bucket, check_object_key(key))
+        call.request.access.require(action, call.bucket, key)
         if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
             raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
         done = await _delete(store, call, key, version_id, bypass=bypass)

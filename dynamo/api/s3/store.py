@@ -120,8 +120,8 @@ def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
         elif name in DIRECT:
             text = _text(value)
             if name == b"content-encoding":
-                kinds = [kind.strip() for kind in text.split(",")]
-                text = ",".join(kind for kind in kinds if kind.lower() != "aws-chunked")
+                kinds = (kind for kind in text.split(",") if kind.strip().lower() != "aws-chunked")
+                text = ",".join(kinds).strip()
             if text:
                 meta[":" + name.decode()] = text
     if size > META_BYTES_MAX:

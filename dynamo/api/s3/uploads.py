@@ -150,6 +150,8 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
     fields = call.fields
     payload = fields.get(b"x-amz-content-sha256", b"")
     is_framed = b"aws-chunked" in fields.get(b"content-encoding", b"").lower()
+    if payload and b"x-amz-decoded-content-length" not in fields:
+        is_framed = False  # The client only passes on a Content-Encoding that it has got.
     if payload.startswith(b"STREAMING-"):
         is_framed = True
         if _FRAMED.fullmatch(payload) is None:

@@ -27,6 +27,7 @@ from dynamo.api.s3.checksums import (
 from dynamo.api.s3.copying import checksum_elements
 from dynamo.api.s3.encryption import encryption_headers, read_key
 from dynamo.api.s3.errors import S3Error
+from dynamo.api.s3.multipart.parts import require_customer_key
 from dynamo.api.s3.multipart.pending import (
     CHECKSUM_META,
     NONCE_META,
@@ -204,6 +205,7 @@ async def _join_parts(
     store: S3Store, call: S3Call, asked: list[_ListedPart]
 ) -> tuple[Version, str]:
     upload = await find_upload(store, call)
+    require_customer_key(store, call, upload)
     stored = await gather(_read_part(store, upload, each.number) for each in asked)
     parts = [
         _check_part(upload, each, part, is_last=each is asked[-1])
@@ -273,8 +275,6 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
 
 def read_parts(data: bytes) -> list[_ListedPart]:
     """Return the parts that the body of a request lists."""
-    if not data:
-        raise _invalid("List at least one part.")
     root = parse(data, "CompleteMultipartUpload", marks_max=PARTS_MAX * _MARKS_OF_PART)
     asked = [_read_listed_part(each) for each in root.findall("Part")]
     if not asked:
