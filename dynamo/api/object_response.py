@@ -106,8 +106,7 @@ async def serve_version(
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
-    etag = f'"{shown.etag or version.etag}"'
-    stored = _stored(version) if shown.stored is None else shown.stored
+    etag, stored = f'"{shown.etag or version.etag}"', shown.stored
     modified_s = wall_ms_of(version.stamp) // 1000
     modified = http_date(modified_s)
     headers = [
@@ -119,9 +118,9 @@ async def serve_version(
     for name in _CONDITIONAL:
         if name in fields:
             if _not_modified(request, etag, modified_s):
-                return Answer(304, headers + [each for each in stored if each[0] in _WITH_304])
+                return Answer(304, headers + _for_caches(version, stored))
             break
-    headers += stored
+    headers += _stored(version) if stored is None else stored
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
     if shown.is_sandboxed:
         headers.append(_SANDBOX)
@@ -198,11 +197,19 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
     return outcome == "not_modified"
 
 
-def _stored(version: Version) -> Headers:
+def _for_caches(version: Version, shown: Headers | None) -> Headers:
+    """Return the stored headers for status 304. `shown` is as `Presentation.stored`."""
+    if shown is None:
+        return _stored(version, not_modified=True)
+    return [(name, value) for name, value in shown if name in _WITH_304]
+
+
+def _stored(version: Version, *, not_modified: bool = False) -> Headers:
     """Return the headers that were stored with the file."""
     if not version.meta:
         return []
-    return [(name, header_value(value)) for name, value in stored_headers(version)]
+    stored = stored_headers(version, not_modified=not_modified)
+    return [(name, header_value(value)) for name, value in stored]
 
 
 def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:
