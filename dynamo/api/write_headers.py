@@ -52,6 +52,9 @@ No header name may contain a colon, so the two kinds cannot clash."""
 HIDDEN_MARK = "::"
 """Prefix of metadata that is not sent to clients as a header of this API."""
 
+_WITH_304 = frozenset((":cache-control", ":expires"))
+"""Stored headers that also belong in a 304 response (RFC 9110 §15.4.5)."""
+
 _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
 request (RFC 9110 §8.7), and Content-ID only the part of a form."""
@@ -185,14 +188,17 @@ def read_stored(fields: Fields) -> dict[str, str]:
     return stored
 
 
-def stored_headers(version: Version) -> Iterable[tuple[bytes, str]]:
-    """Yield the headers that were stored with a version."""
+def stored_headers(version: Version, *, not_modified: bool = False) -> Iterable[tuple[bytes, str]]:
+    """Yield the headers that were stored with a version.
+
+    If `not_modified`, yield only those that belong in a 304 response.
+    """
     for name, value in version.meta.items():
         if name.startswith(HIDDEN_MARK):
             continue
         if not name.startswith(_MARK):
             yield b"X-Dynamo-Meta-" + name.encode(), value
-        else:
+        elif name in _WITH_304 or not not_modified:
             yield STORED[name[1:].encode()], value
 
 
