@@ -3,6 +3,7 @@
 - The path names the bucket and the key. It is percent-decoded once, so a key may have slashes.
 - Query parameters choose the quorum of this one request: `n`, `r`, `w`, `timeout`, `quorum`.
 - Headers carry the causal context, digests to check, and metadata to store.
+- A PUT of a bucket that exists changes only the properties that it names.
 - Errors are JSON problem documents (RFC 9457).
 """
 
@@ -13,8 +14,10 @@ from typing import Annotated, Any, Literal
 
 import attrs
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from dynamo.api.browser_guard import require_json
+from dynamo.api.json_body import decode_body
 from dynamo.api.object_response import (
     UNTYPED,
     Headers,
@@ -48,7 +51,7 @@ from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
 from dynamo.core.versions.record import Context, Version
-from dynamo.errors import BadRequest, NoSuchBucket, NoSuchFile
+from dynamo.errors import BadRequest, NoSuchFile
 
 LIST_LIMIT_MAX = 1000
 PROPERTIES_BYTES_MAX = 4096
@@ -57,16 +60,40 @@ _GET_PARAMETERS = READ_OPTIONS | {"version"}
 _LIST_PARAMETERS = READ_OPTIONS | {"prefix", "delimiter", "start_after", "limit"}
 
 _Count = Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)]
+_Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes")]
 
 
 class _PropertiesBody(msgspec.Struct, forbid_unknown_fields=True):
-    n: _Count | None = None
-    r: _Count | Literal["quorum"] | None = None
-    w: _Count | Literal["quorum"] | None = None
-    conflicts: Literal["siblings", "latest"] | None = None
-    quorum: Literal["sloppy", "strict"] | None = None
-    public: Literal["read", "list"] | None = None
-    max_bytes: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    """The properties that a request names. Null asks for the default."""
+
+    n: _Count | UnsetType | None = UNSET
+    r: _Count | Literal["quorum"] | UnsetType | None = UNSET
+    w: _Count | Literal["quorum"] | UnsetType | None = UNSET
+    conflicts: Literal["siblings", "latest"] | UnsetType | None = UNSET
+    quorum: Literal["sloppy", "strict"] | UnsetType | None = UNSET
+    public: Literal["read", "list"] | UnsetType | None = UNSET
+    max_bytes: _Bytes | UnsetType | None = UNSET
+
+    def apply_to(self, present: BucketProperties) -> BucketProperties:
+        """Return the properties with these changes. Raise `BadRequest` if they conflict."""
+        named = {k: v for k, v in msgspec.structs.asdict(self).items() if v is not UNSET}
+        has_versions = bool(versioning_of(present))
+        if has_versions and self.conflicts == "siblings":
+            raise BadRequest(
+                "bad_properties",
+                "The bucket keeps all versions of a file, so it can have no siblings.",
+            )
+        if self.conflicts is None:
+            named["conflicts"] = "latest" if has_versions else "siblings"
+        wanted = msgspec.structs.replace(present, **named)
+        for name, size in (("r", wanted.r), ("w", wanted.w)):
+            if isinstance(size, int) and wanted.n is not None and size > wanted.n:
+                raise BadRequest(
+                    "bad_properties",
+                    f"The bucket would have {name} = {size} and n = {wanted.n}, but {name} cannot "
+                    "be more than n. Set both in one request.",
+                )
+        return wanted
 
 
 class ObjectsApi:
@@ -91,11 +118,11 @@ class ObjectsApi:
         name = _bucket_name(bucket)
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
-        try:
-            present = (await self._coordinator.find_bucket(name)).properties
-        except NoSuchBucket:
-            present = BucketProperties()
-        properties = await _properties(request, present)
+        data = await read_small(request, PROPERTIES_BYTES_MAX, "bucket's properties")
+        if data:
+            require_json(request.head.fields)
+        sent = decode_body(data, _PropertiesBody, "bad_properties")
+        properties = sent.apply_to(BucketProperties(owner=request.access.key_id))
 
         def has_left() -> bool:
             # Another client may have made the bucket since the first check.
@@ -103,7 +130,7 @@ class ObjectsApi:
             return request.has_client_left()
 
         node, made, new = await self._coordinator.put_bucket(
-            name, properties, attempt=read_attempt(request), left=has_left
+            name, properties, edit=sent.apply_to, attempt=read_attempt(request), left=has_left
         )
         headers = [(b"X-Dynamo-Coordinator", header_value(node))]
         return json_answer(_bucket_json(made), 201 if new else 200, headers)
@@ -225,43 +252,6 @@ class ObjectsApi:
 
 def _bucket_name(encoded: str) -> str:
     return check_bucket(decode_path(encoded.encode()))
-
-
-async def _properties(request: Request, present: BucketProperties) -> BucketProperties:
-    """Read a bucket's properties from the body. An empty body asks for the defaults.
-
-    `present` has what the bucket is set to now. If it keeps all versions of a file, it can have no
-    siblings.
-    """
-    data = await read_small(request, PROPERTIES_BYTES_MAX, "bucket's properties")
-    has_versions = bool(versioning_of(present))
-    usual: Literal["siblings", "latest"] = "latest" if has_versions else "siblings"
-    if not data:
-        return BucketProperties(conflicts=usual, owner=request.access.key_id)
-    require_json(request.head.fields)
-    try:
-        sent = msgspec.json.decode(data, type=_PropertiesBody)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise BadRequest(
-            "bad_properties", f"The bucket's properties are not valid: {error}."
-        ) from None
-    for size in (sent.r, sent.w):
-        if isinstance(size, int) and sent.n is not None and size > sent.n:
-            raise BadRequest("bad_properties", "r and w cannot be more than n.")
-    if has_versions and sent.conflicts == "siblings":
-        raise BadRequest(
-            "bad_properties", "The bucket keeps all versions of a file, so it can have no siblings."
-        )
-    return BucketProperties(
-        sent.n,
-        sent.r,
-        sent.w,
-        sent.conflicts or usual,
-        sent.quorum,
-        public=sent.public,
-        owner=request.access.key_id,
-        max_bytes=sent.max_bytes,
-    )
 
 
 def _bucket_json(bucket: Bucket) -> dict[str, Any]:

@@ -35,6 +35,7 @@ from dynamo.cluster.membership import Membership
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.core.problems.snapshot import Problem
 from dynamo.core.versions.actors import short_names
+from dynamo.core.versions.file_versions import is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
 from dynamo.core.versions.record import Record
@@ -241,6 +242,7 @@ def _replica_json(reply: Any, names: Mapping[str, str]) -> dict[str, Any]:
                 "etag": version.etag,
             }
             for version in record.siblings()
+            if not is_delete_marker(version)
         ],
         "context": {names[actor]: n for actor, n in record.context.items()},
         "hint_for": list(reply.hint_for),

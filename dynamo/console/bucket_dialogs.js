@@ -8,8 +8,6 @@ import {linkTo, readable} from "./file_names.js";
 import {count} from "./format.js";
 import {session} from "./session.js";
 
-/** What a node tells of a bucket besides its properties. */
-const FACTS = new Set(["name", "created", "objects", "bytes", "exact"]);
 const GB = 1e9;
 
 /** Ask for a name and make the bucket. `changed()` reads the buckets again. */
@@ -68,24 +66,24 @@ function propertyFields({n, r, w, conflicts, quorum, public: open, max_bytes: mo
       ["strict", "count only the nodes that are there"]])}`;
 }
 
-/** Return the properties of a bucket with the changes in `fields`. A PUT replaces all properties. */
+/** Return the properties that differ from those of `bucket`. Others may have changed the rest since. */
 function properties(bucket, {n, r, w, conflicts, quorum, public: open, most}) {
-  const kept = Object.fromEntries(Object.entries(bucket).filter(([name]) => !FACTS.has(name)));
   const number = text => (text === "quorum" ? text : text ? Number(text) : null);
   const changed = {n: number(n), r: number(r), w: number(w), conflicts, quorum: quorum || null};
   // These two fields are not always in the form.
   if (open !== undefined) changed.public = open || null;
   if (most !== undefined) changed.max_bytes = most ? Math.round(most * GB) : null;
-  return {...kept, ...changed};
+  return Object.fromEntries(Object.entries(changed).filter(([name, value]) => value !== (bucket[name] ?? null)));
 }
 
 /** Ask, and then delete a bucket. */
-export async function deleteBucket({name, objects}, changed) {
+export async function deleteBucket({name, objects, versions}, changed) {
   const hasFiles = async () => (await get(`${pathOf(name)}/objects?limit=1`)).objects.length > 0;
   // If nobody can say that the bucket is empty, its name must be typed.
-  const isEmpty = !(await hasFiles().catch(() => true));
+  const isEmpty = !versions && !(await hasFiles().catch(() => true));
   const shown = readable(name);
-  const what = objects > 1 ? `all ${count(objects)} files` : "all files";
+  const files = objects > 1 ? `all ${count(objects)} files` : "all files";
+  const what = versions > objects ? `${files} and all old versions` : files;
   openDialog({
     title: html`Delete <bdi>${shown}</bdi>?`,
     button: "Delete bucket",

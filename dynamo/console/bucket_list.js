@@ -89,12 +89,12 @@ export function opennessOf(name) {
 export function bucketCard(name) {
   const bucket = bucketNamed(name);
   if (!bucket) return nothing;
-  const {objects, bytes, exact, n, conflicts} = bucket;
+  const {objects, versions, bytes, exact, n, conflicts} = bucket;
   const files = objects === 1 ? "1 file" : `${count(objects)} files`;
   const hasKeys = session.client !== "everybody";
   return html`<section class="card bucket" aria-labelledby="bucket">
     <h2 id="bucket"><bdi>${readable(name)}</bdi></h2>
-    ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files}, ${size(bytes)}</p>`}
+    ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files}, ${size(bytes)}${versions > objects ? " with old versions" : ""}</p>`}
     <p class="dim">${n ? `${n === 1 ? "One copy" : `${n} copies`} of each file. ` : ""}
       ${conflicts === "latest" ? "If two clients write a file at once, the newest version stays."
         : "If two clients write a file at once, both versions stay until somebody chooses."}</p>

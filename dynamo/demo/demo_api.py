@@ -19,13 +19,13 @@ import attrs
 import msgspec
 
 from dynamo.api.browser_guard import require_json
+from dynamo.api.json_body import decode_body
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import read_all
 from dynamo.api.server.site import ApiRoutes
 from dynamo.demo.cluster import DemoCluster
 from dynamo.demo.traffic import Traffic
-from dynamo.errors import BadRequest
 
 BODY_MAX = 1024
 """Bytes that the body of a request may have."""
@@ -76,7 +76,4 @@ class DemoApi:
 async def _read(request: Request, kind: type[Any]) -> Any:
     data = await read_all(request.body, BODY_MAX)
     require_json(request.head.fields)
-    try:
-        return msgspec.json.decode(data or b"{}", type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise BadRequest("bad_body", f"The body is not valid: {error}.") from None
+    return decode_body(data, kind)

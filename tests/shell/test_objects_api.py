@@ -81,8 +81,9 @@ def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:
     head = client.ask("HEAD", path)
     assert (head.status, head.body) == (200, b"")
 
-    changed = client.ask("PUT", path)
-    assert (changed.status, changed.json()["n"]) == (200, None)
+    assert client.ask("PUT", path).json() == expected
+    changed = client.ask("PUT", path, b'{"n": null, "conflicts": null}')
+    assert (changed.status, changed.json()["n"], changed.json()["w"]) == (200, None, "quorum")
     assert changed.json()["conflicts"] == "siblings"
     assert [b["name"] for b in client.ask("GET", "/v1/buckets").json()["buckets"]] == [
         "b",

@@ -109,6 +109,7 @@ class FakeCoordinator(Coordinator):
         name: str,
         properties: BucketProperties,
         *,
+        edit: Callable[[BucketProperties], BucketProperties],
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
     ) -> tuple[str, Bucket, bool]:
@@ -117,7 +118,7 @@ class FakeCoordinator(Coordinator):
         old = self._buckets.get(name)
         if old is None or not old.is_there:
             return self.name, self._make(name, properties), True
-        self._buckets[name] = old.change(self._clock.tick(WALL_MS), properties)
+        self._buckets[name] = old.change(self._clock.tick(WALL_MS), edit(old.properties))
         return self.name, self._buckets[name], False
 
     async def delete_bucket(
