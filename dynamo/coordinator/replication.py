@@ -383,7 +383,7 @@ def _unexpected(failure: Failure) -> None:
 
 
 def _not_hinted(failure: Failure, owner: str) -> None:
-    log.error(
+    log.warn(
         "{owner} missed a write, and no node could store a hint for it: {why}. Anti-entropy will "
         "copy the write to {owner} later.",
         owner=owner,

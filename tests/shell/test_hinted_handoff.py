@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.background.repair import hinted_handoff as handoff_module
+from dynamo.background.repair.hinted_handoff import LACKING_S
 from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.core.events.happenings import Happening
 from dynamo.core.versions.record import Record
@@ -267,6 +268,9 @@ def test_a_hint_that_cannot_be_delivered_does_not_hold_up_the_others() -> None:
         cluster.run(node.hinted_handoff.step())
     assert missing(cluster, "n3", 100) == 0
     assert cluster.hints() == {"n1": {"n3": 2}}
+    assert node.hinted_handoff.undeliverable() == {}, "Chunks that are missing often turn up."
+    cluster.pass_time(LACKING_S)
+    cluster.run(node.hinted_handoff.step())
     assert node.hinted_handoff.undeliverable() == {"n3": 1}
 
 

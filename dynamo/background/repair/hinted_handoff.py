@@ -56,6 +56,9 @@ whenever an answer comes late."""
 STUCK_MAX = 10_000
 """Refused hints that are remembered for one member. Further ones are sent again in each round."""
 
+LACKING_S = 30.0
+"""Seconds for which chunks must be missing before people hear of it."""
+
 PARTIAL_MAX = 1000
 """Large files of which it is remembered how far they were sent."""
 
@@ -98,6 +101,9 @@ class HintedHandoff:
     """By target, the rows of hints that could not be delivered. If the target refused the record,
     its context is kept here, and the record is not sent again until it has changed."""
 
+    _lacking: dict[bytes, float] = attrs.field(factory=dict)
+    """By the row of a hint, the time since which chunks of its record are missing."""
+
     _sent: dict[bytes, tuple[Context, int]] = attrs.field(factory=dict)
     """For the hints of large files that were sent in part, the context of the record, and how many
     of its chunks the target has."""
@@ -109,6 +115,7 @@ class HintedHandoff:
     def member_appeared(self, target: str) -> None:
         """Try refused hints again, because the member has restarted and may accept them now."""
         self._stuck.pop(target, None)
+        self._lacking.clear()
         self._sent.clear()  # A restarted member has deleted the chunks that no record names.
         if self.records.hints.counts.get(target, 0):
             self._returned.add(target)
@@ -185,6 +192,7 @@ class HintedHandoff:
         for row, hint, (ok, result) in zip(rows, hints, outcomes, strict=True):
             if ok:
                 stuck.pop(row, None)
+                self._lacking.pop(row, None)
             elif result.check(PeerRefused, MissingChunks):
                 self._note_stuck(target, row, hint, result.value)
         if taken:
@@ -211,26 +219,34 @@ class HintedHandoff:
     def _note_stuck(self, target: str, row: bytes, hint: Hint, error: DynamoError) -> None:
         """Remember a hint that cannot be delivered, and log it once.
 
-        If a client replaced the file meanwhile, only chunks of the old one are missing. The next
-        round delivers the new one.
+        Missing chunks only count if they stay missing. A client may have replaced the file
+        meanwhile, or the target may have restarted and deleted those that it just got.
         """
+        stuck, why = self._stuck.setdefault(target, {}), str(error)
         if isinstance(error, MissingChunks):
             present = self.records.read(hint.bucket_id, hint.key)
-            if present.chunk_digests().isdisjoint(error.digests):
+            if present.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
                 return
-        stuck = self._stuck.setdefault(target, {})
+            why = "No node that answers has all its chunks. Start the nodes that are away."
         if row not in stuck:
             log.error(
                 "{target} missed the file {key!r}, and it cannot be delivered. {why}",
                 key=hint.key[:80].decode("utf-8", "replace"),
                 target=target,
-                why=error,
+                why=why,
             )
         refused = isinstance(error, PeerRefused) and len(stuck) < STUCK_MAX
         known = (
             self.records.read(hint.bucket_id, hint.key, whole=False).context if refused else None
         )
         stuck[row] = known
+
+    def _has_lacked_long(self, row: bytes) -> bool:
+        """Note that chunks for a hint are missing. Return True if they have been for a while."""
+        now = self.seconds()
+        if row not in self._lacking and len(self._lacking) >= STUCK_MAX:
+            return True
+        return now - self._lacking.setdefault(row, now) >= LACKING_S
 
     async def _tell_of_deleted(
         self, replica: Replica, merge: peer_messages.Merge, gone: bool

@@ -189,7 +189,7 @@ class PartitionSync:
             if isinstance(error, PeerFault) and not isinstance(error, PeerRefused):
                 lost = error
             elif isinstance(error, DynamoError):
-                log.error(
+                log.warn(
                     "{key} could not be repaired and is tried again in the next round: {why}",
                     key=repr(key[:80]),
                     why=error,
