@@ -2,7 +2,9 @@
 #
 # This file shows every setting with its default value. You can leave out all of them but the two
 # addresses under `listen`. If a key or a value is wrong, the node does not start. It prints one
-# line that names the key and says what would be right.
+# line that names the line and the key, and says what would be right. A new node also refuses values
+# that look like typing mistakes, such as curly quotes or ${VARIABLES}. A node with data only warns.
+# If you mean such a value, put it in 'single quotes'.
 #
 # An environment variable takes the place of a setting in this file: DYNAMO_LISTEN_API that of
 # listen.api, and so on. Commas separate the entries of a list. Some have a short name: DYNAMO_NAME
@@ -50,6 +52,7 @@ cluster:
                            # each other. To change it without downtime, give a list. The node uses
                            # the first and accepts all. null: the one in DATA_DIR/secrets/cluster,
                            # which a first node makes if other machines can reach it
+                           # [null]: no secret, although other machines can reach the node
   secret_file: null        # a file with the secret, in place of `secret`
   tls:                     # PEM files for connections between nodes, if you sign the certificates
                            # of nodes yourself (docs/SECURITY.md). null: each node makes its own

@@ -22,6 +22,7 @@ import math
 import os
 import re
 import signal
+import stat
 import sys
 import threading
 from collections.abc import Callable
@@ -49,6 +50,15 @@ ROTATED_FILES_MAX = 9
 """Old log files that are kept."""
 
 _fault = ""
+_is_private = False
+
+
+def is_private() -> bool:
+    """Return True if the log goes to a terminal, or to a file that only this user can read.
+
+    No other log gets a secret. Others read the journal of systemd, and a pipe may lead anywhere.
+    """
+    return _is_private
 
 
 def write_error() -> str:
@@ -82,6 +92,12 @@ class LogOutput(io.TextIOBase):
                 _fault = error.strerror or type(error).__name__
                 self._failed(error)
         return len(text)
+
+    def is_private(self) -> bool:
+        """Return True for a terminal, and for a file that only this user can read."""
+        found = os.fstat(self._handle)
+        is_own = found.st_uid == os.geteuid() and not found.st_mode & (stat.S_IRGRP | stat.S_IROTH)
+        return os.isatty(self._handle) or (stat.S_ISREG(found.st_mode) and is_own)
 
     def _prepare(self, size: int) -> None:
         """Make room for a line of `size` bytes. Subclasses may rotate the file here."""
@@ -228,6 +244,8 @@ def observer(out: IO[Any] | TextIOBase, format: Format, level: str) -> ILogObser
 
     Twisted's own lines for each request or connection only appear at level debug and below.
     """
+    global _is_private
+    _is_private = isinstance(out, LogOutput) and out.is_private()
     set_level(level)  # Events that are dropped by the logger cost less than filtered ones.
     least = LogLevel.debug if level == "trace" else LogLevel.lookupByName(level)
     predicate = LogLevelFilterPredicate(defaultLogLevel=least)

@@ -5,46 +5,65 @@
 
 from __future__ import annotations
 
+import json
+from operator import attrgetter
+from pathlib import Path
 from shlex import quote
 
 from dynamo.config.first_start import Preparation
-from dynamo.config.schema import ClusterConfig, Config, ReplicationConfig
+from dynamo.config.schema import ClusterConfig, Config, GossipConfig, ReplicationConfig
 from dynamo.config.secret_folder import SecretFolder
+
+_SHARED = {
+    "cluster.name": ClusterConfig().name,
+    "cluster.partitions": ClusterConfig().partitions,
+    "replication.n": ReplicationConfig().n,
+    "replication.r": ReplicationConfig().r,
+    "replication.w": ReplicationConfig().w,
+    "replication.quorum": ReplicationConfig().quorum,
+    "gossip.profile": GossipConfig().profile,
+    "access": None,
+}
+"""The settings that members have in common, with their defaults."""
 
 
 def invitation(config: Config) -> str:
     """Return the command that adds a node to this node's cluster, on another machine.
 
-    The configuration must have the secret of the cluster.
+    The configuration must have the secret of the cluster, if there is one.
     """
-    cluster = config.cluster
-    settings = {
-        "cluster.name": (cluster.name, ClusterConfig().name),
-        "cluster.partitions": (cluster.partitions, ClusterConfig().partitions),
-        "replication.n": (config.replication.n, ReplicationConfig().n),
-    }
-    words = [f"DYNAMO_CLUSTER_SECRET={quote(cluster.secrets[0])}"] if cluster.secrets else []
-    words += ["dynamo", "init", "--join", str(config.advertise.cluster)]
-    for key, (value, default) in settings.items():
-        if value != default:
+    cluster, words = config.cluster, ["dynamo", "init", "--join", str(config.advertise.cluster)]
+    if len(cluster.listed_secrets) > 1 or cluster.secret == (None,):
+        words += ["--set", quote(f"cluster.secret={json.dumps(cluster.listed_secrets)}")]
+    elif cluster.secrets:
+        words.insert(0, f"DYNAMO_CLUSTER_SECRET={quote(cluster.secrets[0])}")
+    for key, default in _SHARED.items():
+        if (value := attrgetter(key)(config)) != default:
             words += ["--set", quote(f"{key}={value}")]
     return " ".join(words)
 
 
-def login(preparation: Preparation, variable: str, credential: str) -> str:
+def credential(secret: str, file: Path | None) -> str:
+    """Return a word for a shell that stands for a secret. With a `file`, it does not show it."""
+    return quote(secret) if file is None else f'"$(cat {quote(str(file))})"'
+
+
+def login(preparation: Preparation, variable: str, word: str) -> str:
     """Return the command that lets `dynamo` use a credential from now on.
 
-    `variable` is the environment variable that `dynamo` reads the credential from.
+    `variable` is the environment variable that `dynamo` reads it from. `credential` makes `word`.
     """
-    words = [f"{variable}={quote(credential)}", "dynamo", "login", node_url(preparation)]
+    words = [f"{variable}={word}", "dynamo", "login", quote(node_url(preparation))]
     if preparation.certificate_secrets:
         words += ["--ca", quote(str(_authority_file(preparation)))]
     return " ".join(words)
 
 
-def curl(preparation: Preparation, credential: str, method: str, path: str) -> str:
+def curl(preparation: Preparation, word: str, method: str, path: str) -> str:
     """Return the command that sends a request with a key or a token."""
-    words = ["curl", "-X", method, "-H", quote(f"Authorization: Bearer {credential}")]
+    words = ["curl", "-X", method, "-H", f"'Authorization: Bearer '{word}"]
+    if not word.startswith(("'", '"')):
+        words[-1] = f"'Authorization: Bearer {word}'"
     if preparation.certificate_secrets:
         words += ["--cacert", quote(str(_authority_file(preparation)))]
     return " ".join([*words, quote(node_url(preparation) + path)])

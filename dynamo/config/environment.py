@@ -7,15 +7,18 @@ So one file, or one container image, can serve all nodes of a cluster. The varia
 from __future__ import annotations
 
 import difflib
+import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from typing import Any, get_origin
 
 import msgspec
 
-from dynamo.config.schema import Config, ConfigError
-from dynamo.config.validation import RULES
+from dynamo.config.schema import UNKNOWN_SOURCE, Config, ConfigError
+from dynamo.config.validation import RULES, is_secret, shown
+from dynamo.config.yaml_text import find_key, parse, read_text, read_value
 
 SOURCE = "environment"
 PREFIX = "DYNAMO_"
@@ -50,7 +53,7 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
     probably misspelled.
     """
     merged = dict(values)
-    for variable, key in _given(environ).items():
+    for variable, key in given_variables(environ).items():
         if key == "access":
             merged[key] = environ[variable]
             continue
@@ -60,7 +63,7 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
             told[field] = _value(key, environ[variable])
             # A secret and a file with the secret are two ways to give the same.
             other = field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
-            if f"{section}.{other}" not in _given(environ).values():
+            if f"{section}.{other}" not in given_variables(environ).values():
                 told.pop(other, None)
     return merged
 
@@ -80,16 +83,32 @@ def _copy_section(values: dict[Any, Any], section: str) -> dict[Any, Any] | None
 
 
 def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
-    """Return the error with the variable that set its key, or else with the file `source`."""
-    if error.source != ConfigError("", "").source:
+    """Return the error with the variable that set its key, or else with its line in `source`."""
+    if error.source != UNKNOWN_SOURCE:
         return error
     for variable, text in environ.items():
         if text and VARIABLES.get(variable) == error.key:
             return ConfigError(variable, error.problem, SOURCE)
-    return ConfigError(error.key, error.problem, source)
+    written = None
+    # A pipe can only be read once.
+    if error.key and not error.line and os.path.isfile(source):
+        with suppress(ConfigError):
+            written = find_key(parse(read_text(source))[1], error.key)
+    if written is None:
+        return ConfigError(error.key, error.problem, source, error.line)
+    problem, line = error.problem, error.line or written.line
+    for value in written.values:
+        read = value.value if value.style else read_value(value.value)
+        if value.value and not is_secret(error.key) and problem.startswith(f"{shown(read)} is "):
+            line = value.start_mark.line + 1
+            if not isinstance(read, str):
+                # YAML reads `no` as false and `010` as 8. The user looks for what was typed.
+                problem = value.value[:60] + problem.removeprefix(shown(read))
+            break
+    return ConfigError(error.key, problem, source, line)
 
 
-def _given(environ: Mapping[str, str]) -> dict[str, str]:
+def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the key that each variable in `environ` sets."""
     given: dict[str, str] = {}
     for variable in sorted(environ):
@@ -99,7 +118,9 @@ def _given(environ: Mapping[str, str]) -> dict[str, str]:
             if _NOT_SETTINGS.fullmatch(variable):
                 continue
             known = {name.removeprefix(PREFIX): name for name in VARIABLES}
-            close = difflib.get_close_matches(variable.removeprefix(PREFIX), known, 1)
+            short = variable.removeprefix(PREFIX).upper()
+            close = [name for name in known if name.endswith(f"_{short}")]
+            close = close or difflib.get_close_matches(short, known, 1)
             advice = f"did you mean {known[close[0]]}?" if close else "see conf/node.yaml"
             raise ConfigError(variable, f"is not a setting; {advice}", SOURCE)
         key = VARIABLES[variable]
@@ -113,7 +134,9 @@ def _given(environ: Mapping[str, str]) -> dict[str, str]:
 def _value(key: str, text: str) -> object:
     """Return the value that the file would have for this text. It may still be invalid."""
     if get_origin(_type_of(key)) is tuple:
-        return [part.strip() for part in text.split(",")]
+        if re.fullmatch(r"\[.*\]", text.strip()):
+            raise ConfigError(key, f"{shown(text)} has brackets; separate entries by commas alone")
+        return [part.strip() for part in text.strip().removesuffix(",").split(",")]
     try:
         return msgspec.convert(text, _type_of(key), strict=False)
     except msgspec.ValidationError:

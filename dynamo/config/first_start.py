@@ -2,7 +2,8 @@
 
 - A new node that starts a cluster makes the cluster's secret and an admin token
   (`dynamo.config.secret_folder`).
-- A new node that joins others needs the secret of their cluster.
+- A new node that joins others needs the secret of their cluster. If that cluster runs without one,
+  or with a weak one, the node does the same (`dynamo.config.seed_inquiry`).
 - A node that was used before starts as it did then. Its log says what is missing.
 
 If only this machine can reach a node, none of this happens. `dynamo.node.access_setup` does what
@@ -11,19 +12,27 @@ has to wait until the node has joined.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import attrs
 import msgspec
 
-from dynamo.config.schema import Config, ConfigError
+from dynamo.config.schema import Address, Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
+from dynamo.config.seed_inquiry import SeedNews, ask_seeds
 from dynamo.core.access.secret_strength import entropy_bits, is_weak
 from dynamo.wire.client_certificates import client_authorities
 from dynamo.wire.member_certificates import authority
 
 MEMBERS = "members.pem"
 """The file in the folder of secrets that a node has as soon as it uses a secret."""
+
+OPEN_ACCESS = "open_access"
+"""The file in the folder of secrets of a node that has joined a cluster without access keys."""
+
+OPEN_ACCESS_TEXT = (
+    "This node has joined a cluster without keys. The setting `access` comes first.\n"
+)
 
 
 @attrs.frozen
@@ -45,16 +54,23 @@ class Preparation:
     spare_admin_token: str = attrs.field(default="", repr=False)
     """The admin token to use if the cluster turns out to have none. It is not stored yet."""
 
+    folder: SecretFolder | None = None
+    """The place for the first access key, None for a node without a real disk."""
 
-def prepare(config: Config, random_bytes: Callable[[int], bytes]) -> Preparation:
+
+def prepare(
+    config: Config,
+    random_bytes: Callable[[int], bytes],
+    ask: Callable[[Iterable[Address], str], SeedNews] = ask_seeds,
+) -> Preparation:
     """Return the configuration with all secrets that the node needs.
 
-    `random_bytes` returns random bytes of the operating system. Raise `ConfigError` if the node
-    must not start without a secret, or not with this one.
+    `random_bytes` returns random bytes of the operating system. `ask` asks seeds about the cluster
+    of a name. Raise `ConfigError` if the node must not start with the secret that it has.
     """
     folder = SecretFolder(config.node.data_dir)
     is_new = not (config.node.data_dir / "store").exists()
-    starts_cluster = not _other_seeds(config)
+    starts_cluster = not other_seeds(config)
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
     needs_admin = is_reachable or config.access == "keys"
@@ -63,7 +79,13 @@ def prepare(config: Config, random_bytes: Callable[[int], bytes]) -> Preparation
         if config.cluster.secret is None and is_first:
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
             config = with_secret(config)
-        _check_secret(config, random_bytes)
+        if not _is_secret_settled(config):
+            news = ask(other_seeds(config), config.cluster.name)
+            _require_safety(config, news)
+            if news.has_no_keys and config.access is None and config.is_exposed:
+                folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
+    if config.access is None and (folder.where / OPEN_ACCESS).exists():
+        config = msgspec.structs.replace(config, access="open")
     _refuse_lost_secret(config, folder)
     admin_token = folder.read("admin")
     spare = ""
@@ -71,8 +93,8 @@ def prepare(config: Config, random_bytes: Callable[[int], bytes]) -> Preparation
         if is_first and needs_admin:
             admin_token = new_secret(random_bytes)
             folder.write("admin", f"{admin_token}\n")
-        elif not is_new:
-            # Clients may have needed no keys until now, and nobody an admin token.
+        else:
+            # Nodes that start together may have no first one. Or nobody needed a token until now.
             spare = new_secret(random_bytes)
     assert admin_token is None or isinstance(admin_token, str)
     cluster = config.cluster
@@ -85,7 +107,7 @@ def prepare(config: Config, random_bytes: Callable[[int], bytes]) -> Preparation
         problem = "needs cluster.secret on all nodes, without null. It encrypts the gossip"
         raise ConfigError("cluster.tls", problem)
     secrets = _certificate_secrets(config, folder, random_bytes)
-    return Preparation(config, secrets, starts_cluster, admin_token or "", spare)
+    return Preparation(config, secrets, starts_cluster, admin_token or "", spare, folder)
 
 
 def with_secret(config: Config) -> Config:
@@ -98,34 +120,46 @@ def with_secret(config: Config) -> Config:
     return msgspec.structs.replace(config, cluster=cluster)
 
 
-def _other_seeds(config: Config) -> set[str]:
-    own = {str(config.listen.cluster), str(config.advertise.cluster)}
-    return {str(seed) for seed in config.cluster.seeds} - own
+def other_seeds(config: Config) -> list[Address]:
+    """Return the seeds without this node's own addresses."""
+    own = (config.listen.cluster, config.advertise.cluster)
+    return [seed for seed in config.cluster.seeds if seed not in own]
 
 
-def _check_secret(config: Config, random_bytes: Callable[[int], bytes]) -> None:
-    """Raise `ConfigError` if a new node has no secret, or only weak ones."""
-    if config.cluster.secret is None:
-        raise ConfigError(
-            "cluster.secret",
-            f"is missing, and other machines can reach {config.listen.cluster}. Run `dynamo "
-            "invite` on a node of the cluster. It prints the command that adds this node, with "
-            "the secret",
-        )
+def _is_secret_settled(config: Config) -> bool:
+    """Return True if a node has a strong secret, or its operator has said that it needs none."""
+    cluster = config.cluster
+    return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
+
+
+def _require_safety(config: Config, news: SeedNews) -> None:
+    """Raise `ConfigError` unless a new node without a strong secret joins a cluster that runs."""
     secrets = config.cluster.secrets
-    if secrets and all(is_weak(secret) for secret in secrets):
-        advice = f"Use this one, which was just made at random: {new_secret(random_bytes)} "
-        if _other_seeds(config):
-            advice = (
-                "Perhaps it was not copied whole. `dynamo invite` on a node of the cluster prints "
-                "it."
+    if news.is_running if secrets else news.has_no_secret:
+        return
+    if secrets:
+        advice = "Let all nodes share one that `openssl rand -hex 32` makes"
+        if other_seeds(config):
+            advice += (
+                ". If the cluster has this secret already, start one of the nodes in cluster.seeds "
+                "first. None of them answers"
             )
-        raise ConfigError(
-            "cluster.secret",
-            f"can be guessed: it has at most {max(map(entropy_bits, secrets)):.0f} of the "
-            f"necessary 128 bits of entropy. {advice} If other nodes use the weak one already, "
-            "give a list with the weak one and a strong one",
+        bits = max(map(entropy_bits, secrets))
+        problem = f"can be guessed: it has at most {bits:.0f} of the necessary 128 bits of entropy"
+    else:
+        problem = f"is missing, and other machines can reach {config.listen.cluster}"
+        advice = (
+            "Run `dynamo invite` on a node of the cluster. It prints the secret and the name of "
+            "the cluster, in the command that adds a node"
         )
+        if not news.is_running:
+            advice = (
+                "No node in cluster.seeds answers. For a new cluster, give all nodes the same "
+                "secret, which `openssl rand -hex 32` makes. For one that exists, `dynamo invite` "
+                "on one of its nodes prints it. If you trust all that reach this port and want no "
+                "secret, write `secret: [null]` under cluster"
+            )
+    raise ConfigError("cluster.secret", f"{problem}. {advice}")
 
 
 def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
@@ -139,8 +173,9 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
     raise ConfigError(
         "cluster.secret",
         f"is missing, but this node has had one. Without it, everybody who reaches "
-        f"{config.listen.cluster} could read and change all files. Give it the secret of the other "
-        f"nodes. If they have none any more, delete {' and '.join(map(str, traces))}",
+        f"{config.listen.cluster} could read and change all files. Give it the secret that it had: "
+        "access keys and encrypted files need it. `dynamo invite` on another node prints it. Only "
+        f"if the cluster has given up its secret, delete {' and '.join(map(str, traces))}",
     )
 
 

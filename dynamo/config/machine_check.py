@@ -11,6 +11,7 @@ import errno
 import os
 import socket
 from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
@@ -18,7 +19,7 @@ from dynamo.config.environment import locate
 from dynamo.config.schema import Address, Config, ConfigError
 
 _WHY = {
-    errno.EADDRINUSE: "is in use by another process; stop that one, or use another port",
+    errno.EADDRINUSE: "is in use by another process; if that is not this node, use another port",
     errno.EADDRNOTAVAIL: "is not an address of this machine; use one that is, or 0.0.0.0 for all",
     errno.EACCES: "may not be opened by this user; use a port above 1023",
 }
@@ -44,8 +45,8 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
             listen[key] = _resolve(address)
             for kind in kinds:
                 _try(listen[key], kind)
-        except socket.gaierror as error:
-            problem = f"{address.host} has no IP address ({error.strerror}); use a number"
+        except (socket.gaierror, UnicodeError):
+            problem = f"{address.host} has no IP address; correct the name or use a number"
             refused = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
             raise locate(refused, source, environ) from None
         except OSError as error:
@@ -53,6 +54,23 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
             refused = ConfigError(f"listen.{key}", f"{address} {why}")
             raise locate(refused, source, environ) from None
     return msgspec.structs.replace(config, listen=msgspec.structs.replace(config.listen, **listen))
+
+
+def check_twistd_paths(options: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` for a path among twistd's options that would end it with a traceback."""
+    folder = options.get("rundir") or "."
+    if not os.path.isdir(folder):
+        raise ConfigError("--rundir", f"{folder} is not a folder; give one that exists", "twistd")
+    is_daemon = not (options.get("nodaemon") or options.get("debug") or options.get("syslog"))
+    log_file = options.get("logfile") or ("twistd.log" if is_daemon else "")
+    pid_file = options.get("pidfile") and os.path.join(folder, options["pidfile"])
+    for option, path in (("--logfile", log_file), ("--pidfile", pid_file)):
+        if not path or path == "-":
+            continue
+        place = path if os.path.exists(path) else os.path.dirname(os.path.abspath(path))
+        if os.path.isdir(path) or not os.access(place, os.W_OK):
+            problem = f"{path} cannot be written; give a file in a folder that this user may change"
+            raise ConfigError(option, problem, "twistd")
 
 
 def _resolve(address: Address) -> Address:

@@ -10,6 +10,7 @@ import difflib
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -27,9 +28,11 @@ _SECTIONS = {
 _INNER = {"cluster.tls": tuple(field.name for field in msgspec.structs.fields(MemberTlsConfig))}
 """Sections inside another one, which is before the dot."""
 
+_INVISIBLE = "has an invisible character; type the key and the spaces before it again"
 _ACCESS = ("open", "keys")
 _ADDRESSES = ("listen.api", "listen.cluster", "advertise.api", "advertise.cluster")
 _OPTIONAL_ADDRESSES = ("listen.s3", "listen.admin", "advertise.s3")
+_USUAL_PORTS = {"api": 8001, "cluster": 7001, "seeds": 7001, "s3": 9001, "admin": 8101}
 _PATHS = (
     "tls.cert",
     "tls.key",
@@ -77,6 +80,8 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
         section, _, key = full.rpartition(".")
         path = sections[section].get(key)
         if isinstance(path, str):
+            if "\0" in path:
+                raise refused(full, path)
             sections[section][key] = Path(os.path.abspath(base / path))
     reachable = {key: address for key, address in listen.items() if key != "admin"}
     sections["advertise"] = {**reachable, **sections["advertise"]}
@@ -108,6 +113,9 @@ def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
 def _known_section(name: str, given: object) -> dict[str, Any]:
     known = _INNER.get(name) or _SECTIONS[name]
     if given is not None and not isinstance(given, Mapping):
+        is_glued = isinstance(given, str) and re.match(rf"({'|'.join(known)})\b", given)
+        if is_glued:
+            raise ConfigError(name, "has no keys; write key: value, with a space after the colon")
         raise ConfigError(name, f"is {shown(given)}; put keys under it: {', '.join(known)}")
     section = dict(given or {})
     for key, value in list(section.items()):
@@ -123,17 +131,31 @@ def _unknown(key: str, prefix: str) -> ConfigError:
 
     The suggestion is the most similar key of the same section, or else of any section.
     """
-    near = prefix.rstrip(".")
-    here = list(_INNER.get(near) or _SECTIONS[near]) if near else list(_SECTIONS)
-    anywhere = {full.rpartition(".")[2]: full for full in RULES}
-    if close := difflib.get_close_matches(key, here, 1):
+    near, full = prefix.rstrip("."), f"{prefix}{key}"
+    here = list(_INNER.get(near) or _SECTIONS[near]) if near else [*_SECTIONS, "access"]
+    homes = [name.rpartition(".")[0] for name in RULES if name.rpartition(".")[2] == key]
+    anywhere = {name.rpartition(".")[2]: name for name in RULES}
+    if glued := re.match(r"(\w+)\s*[:= ]", key):
+        # The rest is a value, and may be a secret.
+        return ConfigError(
+            f"{prefix}{glued[1]}",
+            "is not read as a key; write key: value, with a space after the colon",
+        )
+    if near and (key in _SECTIONS or key == "access"):
+        advice = f"it is indented too far, so write {key}: at the beginning of the line"
+    elif full in RULES:
+        advice = f"write {key.partition('.')[0]}: and indent the rest in a line under it"
+    elif homes:
+        advice = f"it belongs under {' or '.join(homes)}, so indent it there"
+    elif close := difflib.get_close_matches(key.lower(), here, 1):
         advice = f"did you mean {prefix}{close[0]}?"
-    elif close := difflib.get_close_matches(key, anywhere, 1, 0.8):
+    elif close := difflib.get_close_matches(key.lower(), anywhere, 1, 0.8):
         advice = f"did you mean {anywhere[close[0]]}?"
     else:
         advice = f"known here: {', '.join(here)}"
-    full = f"{prefix}{key}"
-    return ConfigError(full if full.isprintable() else repr(full), f"is not a key; {advice}")
+    if not key.isprintable():
+        return ConfigError(full.encode("unicode_escape").decode(), _INVISIBLE)
+    return ConfigError(full, f"is not a key; {advice}")
 
 
 def _read_addresses(sections: dict[str, dict[str, Any]]) -> None:
@@ -144,6 +166,12 @@ def _read_addresses(sections: dict[str, dict[str, Any]]) -> None:
         sections[section][key] = _address(full, sections[section][key])
     seeds = sections["cluster"].get("seeds", [])
     if not isinstance(seeds, list | tuple):
+        if seeds is None:
+            raise ConfigError("cluster.seeds", "is empty; list some members, or write [] for none")
+        if isinstance(seeds, str):
+            raise ConfigError(
+                "cluster.seeds", f"{shown(seeds)} is not a list; put it in [brackets]"
+            )
         raise refused("cluster.seeds", seeds)
     sections["cluster"]["seeds"] = [_address("cluster.seeds", seed) for seed in seeds]
 
@@ -155,7 +183,24 @@ def _address(key: str, value: object) -> Address:
         return Address.parse(value if isinstance(value, str) else "")
     except ValueError:
         rule = RULES["listen.cluster" if key == "cluster.seeds" else key]
-        raise ConfigError(key, f"{shown(value)} is not {rule.what}; use {rule.hint}") from None
+        advice = _advise_address(key, value) or f"use {rule.hint}"
+        raise ConfigError(key, f"{shown(value)} is not {rule.what}; {advice}") from None
+
+
+def _advise_address(key: str, value: object) -> str:
+    """Return how to correct an address with one of the usual mistakes, or ""."""
+    port = _USUAL_PORTS[key.partition(".")[2]]
+    if isinstance(value, Mapping):
+        return "write no space after its colon"
+    text = str(value) if isinstance(value, str) or type(value) is int else ""
+    if key == "cluster.seeds" and re.search(r":[0-9]+[ ;]+\S", text):
+        return "separate the addresses by commas"
+    bare = re.sub(r"^[a-z]+://|[/,;]$|[\s“”‘’\"']", "", text)
+    guesses = [f"127.0.0.1:{bare.lstrip(':')}"] if re.fullmatch(":?[0-9]+", bare) else [bare]
+    for guess in (*guesses, f"{bare}:{port}"):
+        with suppress(ValueError):
+            return f"did you mean {Address.parse(guess)}?"
+    return ""
 
 
 def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> ConfigError:
@@ -165,6 +210,6 @@ def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> Conf
     """
     match = re.search(r"`\$\.((?:\w+\.)+)(\w+)", message)
     if match is None:
-        return ConfigError("", message)
+        return ConfigError("", "has a value of the wrong kind; compare it with conf/node.yaml")
     section, key = match[1].rstrip("."), match[2]
     return refused(f"{section}.{key}", sections[section].get(key))

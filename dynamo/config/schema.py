@@ -18,16 +18,20 @@ from dynamo.core.admission import TARGET_S
 from dynamo.core.swim.settings import PROFILES, GossipSettings
 from dynamo.errors import DynamoError
 
+UNKNOWN_SOURCE = "configuration"
+
 
 class ConfigError(DynamoError):
     """An error in the configuration."""
 
     code = "bad_configuration"
 
-    def __init__(self, key: str, problem: str, source: str = "configuration") -> None:
-        """`key` has its section in front, as in "node.name". It is "" for the file as a whole."""
-        super().__init__(": ".join(part for part in (source, key, problem) if part))
-        self.source, self.key, self.problem = source, key, problem
+    def __init__(self, key: str, problem: str, source: str = UNKNOWN_SOURCE, line: int = 0) -> None:
+        """`key` has its section in front, as in "node.name". It is "" for the file as a whole.
+        `line` counts from 1, and is 0 if it is not known."""
+        place = f"{source}, line {line}" if line else source
+        super().__init__(": ".join(part for part in (place, key, problem) if part))
+        self.source, self.key, self.problem, self.line = source, key, problem, line
 
 
 class Address(NamedTuple):
@@ -367,6 +371,13 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     file_with_secrets: Path | None = None
     """The file that this was read from, if it has a secret in it. It is no setting."""
+
+    file: Path | None = None
+    """The file that this was read from. It is no setting."""
+
+    doubts: tuple[str, ...] = ()
+    """Sentences about values that look like typing mistakes (`dynamo.config.doubts`). They are no
+    setting."""
 
     @property
     def is_exposed(self) -> bool:

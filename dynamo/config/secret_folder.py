@@ -2,6 +2,8 @@
 
     cluster        the secret that all members share
     admin          the admin token, on the node that has started the cluster
+    first_key      the first access key, on the node that has made it; the node never reads it
+    open_access    says that the node has joined a cluster without access keys
     clients        the secret behind the certificates for clients, if the cluster has no secret
     ca.pem         the certificate authority that clients of this cluster can trust
     members.pem    the authority that members trust, unless the operator signs their certificates
@@ -70,9 +72,13 @@ class SecretFolder:
             return None
         except ConfigError as error:
             raise ConfigError("", f"{path}: {error.problem}") from None
-        except (OSError, ValueError) as error:
-            why = getattr(error, "strerror", None) or error
-            raise ConfigError("", f"{path}: {why}; correct the file, or delete it") from None
+        except OSError as error:
+            problem = f"{path} cannot be read ({error.strerror}); {remedy(error.errno)}"
+            raise ConfigError("", problem) from None
+        except ValueError as error:
+            # Without the secret of the cluster, nobody can read keys and encrypted files.
+            advice = "Copy it from another node or a backup" if name == "cluster" else "Correct it"
+            raise ConfigError("", f"{path} {error}. {advice}") from None
 
     def write(self, name: str, text: str) -> None:
         """Write a file durably, which only this user can read. Do nothing if it has this text.
@@ -83,7 +89,7 @@ class SecretFolder:
 
     def delete(self, name: str) -> None:
         """Delete a file."""
-        (self.where / name).unlink()
+        (self.where / name).unlink(missing_ok=True)
 
     def write_mark(self) -> None:
         """Note that the cluster has a secret. Raise `ConfigError` if that is not possible."""

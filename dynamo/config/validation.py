@@ -36,6 +36,23 @@ SETTINGS_BYTES_MIN = 1024 * 1024
 SECONDS_RANGE = (0.001, 1_000_000_000)
 """Smallest and largest number of seconds that any key may have."""
 
+_TEXT_KEYS = ("name", "zone", "data_dir", "_file", "audit", ".ca", ".cert", ".key")
+_SECONDS_IN = {
+    "ms": 0.001,
+    "s": 1,
+    "sec": 1,
+    "seconds": 1,
+    "m": 60,
+    "min": 60,
+    "h": 3600,
+    "d": 86400,
+}
+_BYTES = {
+    letter + ending: (1024 if "i" in ending else 1000) ** power
+    for power, letter in enumerate("kmgt", 1)
+    for ending in ("", "b", "i", "ib")
+}
+
 _RANGES = {
     "node.weight": (0.001, 1000),
     "replication.n": (1, 1024),
@@ -125,7 +142,7 @@ RULES: dict[str, Rule] = {
     "cluster.secret": Rule(
         "a text of at least one character, or a list of such texts",
         'e.g. "a long random text", or null for none',
-        lambda value: any(value) and (isinstance(value, str) or "" not in value),
+        lambda value: len(value) > 0 and (isinstance(value, str) or "" not in value),
     ),
     "cluster.secret_file": _FILE,
     "cluster.admin_token": _TOKEN,
@@ -146,7 +163,7 @@ RULES: dict[str, Rule] = {
     "gossip.probe_timeout": Rule(_SECONDS, "e.g. 0.5", _positive),
     "gossip.probe_deadline": Rule(_SECONDS, "e.g. 0.7", _positive),
     "gossip.indirect_probes": Rule(_WHOLE, "e.g. 3", lambda value: value >= 0),
-    "gossip.stream_probe": Rule("true or false", "true"),
+    "gossip.stream_probe": Rule("true or false", "one of these words"),
     "gossip.suspicion_multiplier": Rule(_FACTOR, "e.g. 1.6", _positive),
     "gossip.suspicion_max_multiplier": Rule(
         "a factor of 1 or more", "e.g. 6.0", lambda value: 1 <= value < math.inf
@@ -206,17 +223,49 @@ def check(key: str, value: Any) -> None:
     """Raise `ConfigError` if the value has the right type but is not valid for `key`."""
     if not (value is None or RULES[key].accepts(value)):
         raise refused(key, value)
+    if is_secret(key) and re.search("[\ud800-\udfff]", "".join(filter(None, value or ()))):
+        raise ConfigError(key, "the value is not UTF-8; use letters and digits")
+
+
+def is_secret(key: str) -> bool:
+    """Return True if the value of a key must not appear on a screen or in a log."""
+    return key.endswith(("secret", "token"))
+
+
+def is_text(key: str) -> bool:
+    """Return True if the value of a key is a name, a path or a secret."""
+    return is_secret(key) or key.endswith(_TEXT_KEYS)
 
 
 def refused(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
-    rule = RULES[key]
-    # The secret must not appear on a screen or in a log.
-    told = "the value" if key.endswith(("secret", "token")) else shown(value)
-    is_text = key.endswith(("name", "zone", "secret", "token", "data_dir"))
-    if is_text and value is not None and not isinstance(value, str | list | dict):
+    rule, told = RULES[key], "the value" if is_secret(key) else shown(value)
+    is_name = is_secret(key) or key.endswith(("name", "zone", "data_dir"))
+    if is_name and value is not None and not isinstance(value, str | list | tuple | dict):
         return ConfigError(key, f"{told} is not text; put it in quotes")
-    return ConfigError(key, f"{told} is not {rule.what}; use {rule.hint}")
+    if key == "advertise.names" and isinstance(value, list | tuple):
+        wrong = (name for name in value if not (isinstance(name, str) and rule.accepts([name])))
+        return ConfigError(
+            key, f"{shown(next(wrong, value))} is not a host name; use {rule.hint}, without a port"
+        )
+    return ConfigError(key, f"{told} is not {rule.what}; use {_meant(rule, value) or rule.hint}")
+
+
+def _meant(rule: Rule, value: object) -> str:
+    """Return the number that a text with a unit, with quotes or with a comma means, or ""."""
+    match = re.fullmatch(r"([0-9]{1,15}(?:[.,][0-9]{1,2})?) ?([a-z]*)(/s)?", str(value).lower())
+    if match is None or not isinstance(value, str) or "number" not in rule.what:
+        return ""
+    units = _BYTES if "bytes" in rule.what else _SECONDS_IN if "seconds" in rule.what else {}
+    factor = units.get(match[2]) if match[2] else 1
+    if factor is None:
+        return ""
+    number = f"{float(match[1].replace(',', '.')) * factor:f}".rstrip("0").removesuffix(".")
+    if "." in number and "whole" in rule.what:
+        return ""
+    if match[2]:
+        return f"{number}, without a unit"
+    return f"{number}, without quotes" if number == value else number
 
 
 def shown(value: object) -> str:
@@ -304,7 +353,9 @@ def _check_gossip(gossip: GossipConfig) -> None:
     try:
         gossip.settings()
     except ValueError as error:
-        raise ConfigError("gossip", f"the timings do not go together: {error}") from None
+        rule = str(error).rpartition("that ")[2]
+        problem = f"the timings do not go together; choose them so that {rule}"
+        raise ConfigError("gossip", problem) from None
 
 
 def _check_addresses(config: Config) -> None:
@@ -324,8 +375,8 @@ def _check_addresses(config: Config) -> None:
         dialled.append(("advertise.s3", config.advertise.s3))
     for key, address in dialled:
         if address.is_wildcard:
-            raise ConfigError(
-                key,
-                f"{address} cannot be dialled; use an address that others reach, "
-                f"e.g. 192.0.2.10:{address.port}",
-            )
+            advice = f"an address that others reach, e.g. 192.0.2.10:{address.port}"
+            if key == "cluster.seeds" or address != getattr(config.listen, key.partition(".")[2]):
+                raise ConfigError(key, f"{address} cannot be dialled; use {advice}")
+            listen = key.replace("advertise", "listen")
+            raise ConfigError(key, f"is needed, because {listen} is {address}; give {advice}")

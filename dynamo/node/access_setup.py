@@ -2,14 +2,17 @@
 
 Each node that asks clients for keys looks after them when it has joined:
 
-- The first key of the cluster exists. The node that made it shows its secret in the log, once.
+- The first key of the cluster exists. The node that made it stores it in its folder of secrets.
 - All members accept the admin token that the first node made (`dynamo.config.first_start`). If
-  the cluster had no use for one until now, the first node that needs it makes it.
+  the cluster has none, the first node that needs it makes it.
 - The secrets of all keys are encrypted under the cluster's present secret.
+
+The log shows these secrets only if nobody else can read it. Otherwise it names their files.
 """
 
 from __future__ import annotations
 
+from shlex import quote
 from typing import Any
 
 import attrs
@@ -17,18 +20,24 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.cluster.membership import Membership
-from dynamo.config.commands import curl, invitation, login
+from dynamo.config.commands import credential, curl, invitation, login
 from dynamo.config.first_start import Preparation
+from dynamo.config.schema import ConfigError
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.coordinator.secrets.access_keys import AccessKeys, NewKey
 from dynamo.errors import DynamoError
-from dynamo.log import make_logger
+from dynamo.log import is_private, make_logger
 
 SOON_S = 0.5
 """Seconds from one try to the next until everything is done."""
 
 LATER_S = 60.0
 """Seconds from one look to the next after that. The cluster's secret may have changed."""
+
+SPARE_AFTER_S = 2.0
+"""Seconds for which a node that has joined waits for the admin token of a first node."""
+
+FIRST_KEY = "first_key"
 
 log = make_logger()
 
@@ -53,6 +62,7 @@ class AccessSetup:
     _shown_key: str = ""
     """The id of the key that this node has shown as the first one, "" if it has shown none."""
 
+    _joined_at: float | None = None
     _timer: IDelayedCall | None = None
     _stopped: bool = False
 
@@ -89,11 +99,13 @@ class AccessSetup:
         await keys.rewrap()
         if not self.asks_for_keys:
             return True
+        if self._joined_at is None:
+            self._joined_at = self.clock.seconds()
+        lacks_token = bool(self.preparation.spare_admin_token) and not keys.has_admin_token
+        is_early = self.clock.seconds() < self._joined_at + SPARE_AFTER_S
         if token and not keys.is_admin_token(token):
             await keys.set_admin_token(token)
-        elif self._offers_token or (
-            self.preparation.spare_admin_token and not keys.has_admin_token
-        ):
+        elif self._offers_token or (lacks_token and not is_early):
             await self._use_spare_token()
         if self._gave_token and not keys.is_admin_token(self.preparation.spare_admin_token):
             self._withdraw_token()
@@ -106,13 +118,13 @@ class AccessSetup:
         if self._shown_key not in ("", keys.table.first_key):
             log.warn(
                 "The first access key of the cluster is {first}, because another node made it at "
-                "the same moment. The log of that node shows its secret. {shown} works too, but "
+                "the same moment. That node has it in secrets/first_key. {shown} works too, but "
                 "does not own the buckets that were made without a key.",
                 first=keys.table.first_key,
                 shown=self._shown_key,
             )
             self._shown_key = ""
-        return True
+        return not lacks_token
 
     async def _use_spare_token(self) -> None:
         """Give the cluster an admin token, unless another node is faster."""
@@ -135,43 +147,69 @@ class AccessSetup:
         SecretFolder(self.preparation.config.node.data_dir).delete("admin")
         log.warn(
             "The admin token that this node has shown is no longer valid, because another node has "
-            "given the cluster one too. Look for it in the log or the configuration of that node."
+            "given the cluster one too. That node has it in secrets/admin or in its configuration."
         )
 
 
 def tell_cluster(preparation: Preparation) -> None:
-    """Log how to add nodes to a new cluster, and the token for its operators."""
+    """Log that a cluster is new, how to add nodes, and the token for its operators."""
     config = preparation.config
-    if not config.listen.cluster.is_loopback and config.cluster.secrets:
+    log.info(
+        "This node starts a new cluster without files, because {where} has no data. If you expect "
+        "your files here, stop the node and correct node.data_dir.",
+        where=str(config.node.data_dir),
+    )
+    if not config.listen.cluster.is_loopback:
+        if is_private():
+            text, command = "run this command there", invitation(config)
+        else:
+            text, command = "run there what this command prints here", "dynamo invite"
+            command += f" --conf {quote(str(config.file))}" if config.file else ""
         log.info(
-            "This node starts a new cluster. To add a node, install dynamo on another machine and "
-            "run this command there:",
-            commands=[invitation(config)],
+            "To add a node, install dynamo on another machine and {text}:",
+            text=text,
+            commands=[command],
         )
     if preparation.shared_admin_token:
         tell_admin_token(preparation, preparation.shared_admin_token)
 
 
 def tell_admin_token(preparation: Preparation, token: str) -> None:
-    """Log the admin token, with a command that uses it."""
+    """Log where the admin token is, with a command that uses it."""
+    file = SecretFolder(preparation.config.node.data_dir).where / "admin"
+    word = credential(token, None if is_private() else file)
     log.info(
-        "This is the admin token of the cluster, for those who look after its nodes and keys. "
-        "It is also in {file}. With this command, `dynamo` uses it from now on:",
-        file=str(SecretFolder(preparation.config.node.data_dir).where / "admin"),
-        commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", token)],
+        "The admin token of the cluster is in {file}. It is for those who look after its nodes and "
+        "keys. With this command, `dynamo` uses it from now on:",
+        file=str(file),
+        commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", word)],
     )
 
 
 def tell_first_key(preparation: Preparation, made: NewKey) -> None:
-    """Log the first key of the cluster, with commands that use it."""
-    credential = f"{made.id}.{made.secret}"
+    """Store the first key of the cluster, and log commands that use it."""
+    secret, folder = f"{made.id}.{made.secret}", preparation.folder
+    if folder is None:
+        log.info("This is the first access key of the cluster, {key_id}.", key_id=made.id)
+        return
+    try:
+        folder.write(FIRST_KEY, f"{secret}\n")
+    except ConfigError as error:
+        log.warn(
+            "The first access key could not be stored: {why}. With the admin token, `dynamo key "
+            "make` makes another one.",
+            why=error.problem,
+        )
+        return
+    word = credential(secret, None if is_private() else folder.where / FIRST_KEY)
     log.info(
-        "This is the first access key of the cluster, {key_id}. It can make buckets. Store it now, "
-        "because it is shown only once. The first command makes a bucket. With the second one, "
-        "`dynamo` uses the key from now on:",
+        "This is the first access key of the cluster, {key_id}. It can make buckets, and is in "
+        "{file}. The first command makes a bucket. With the second one, `dynamo` uses the key from "
+        "now on:",
         key_id=made.id,
+        file=str(folder.where / FIRST_KEY),
         commands=[
-            curl(preparation, credential, "PUT", "/v1/buckets/first"),
-            login(preparation, "DYNAMO_KEY", credential),
+            curl(preparation, word, "PUT", "/v1/buckets/first"),
+            login(preparation, "DYNAMO_KEY", word),
         ],
     )

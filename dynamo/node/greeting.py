@@ -22,6 +22,8 @@ def greet(config: Config, *, asks_for_keys: bool) -> None:
         cluster=listen.cluster,
         where=config.node.data_dir,
     )
+    for doubt in config.doubts:
+        log.warn("{doubt}", doubt=doubt)
     for warning in warnings(config, asks_for_keys=asks_for_keys):
         log.warn("{warning}", warning=warning)
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from dynamo.config import Address, ConfigError, build, load
@@ -21,7 +23,7 @@ BAD = [
     ("", "is empty; give at least listen.api and listen.cluster"),
     ("# only a comment\n", "is empty; give at least listen.api and listen.cluster"),
     ("- a\n- b\n", "holds a list; give sections such as listen: and node:"),
-    ("hello\n", "holds 'hello'; give sections such as listen: and node:"),
+    ("hello\n", "holds no keys; give sections such as listen: and node:"),
     ("node: {name: n1}\n", f"listen.api: is missing; give {ADDRESS}, {API}"),
     ("listen: {api: a:1}\n", f"listen.cluster: is missing; give {ADDRESS}, {CLUSTER}"),
     ("listen:\n", f"listen.api: is missing; give {ADDRESS}, {API}"),
@@ -30,17 +32,20 @@ BAD = [
     (
         LISTEN + "foo: bar\n",
         "foo: is not a key; known here: node, listen, advertise, tls, cluster, replication, "
-        "gossip, limits, repair, lifecycle, log",
+        "gossip, limits, repair, lifecycle, log, access",
     ),
     (LISTEN + "nodes: {}\n", "nodes: is not a key; did you mean node?"),
     (
         LISTEN + "cluster: {partition: 8}\n",
         "cluster.partition: is not a key; did you mean cluster.partitions?",
     ),
-    (LISTEN + "partitions: 8\n", "partitions: is not a key; did you mean cluster.partitions?"),
+    (
+        LISTEN + "partitions: 8\n",
+        "partitions: is not a key; it belongs under cluster, so indent it there",
+    ),
     (
         LISTEN + "node: {seeds: []}\n",
-        "node.seeds: is not a key; did you mean cluster.seeds?",
+        "node.seeds: is not a key; it belongs under cluster, so indent it there",
     ),
     (
         LISTEN + "log: {1: 2}\n",
@@ -48,8 +53,8 @@ BAD = [
     ),
     (
         LISTEN + "advertise: {names: [store.example:80]}\n",
-        "advertise.names: a list is not a list of host names without ports; "
-        "use e.g. [store.example.com]",
+        "advertise.names: 'store.example:80' is not a host name; use e.g. "
+        "[store.example.com], without a port",
     ),
     (
         LISTEN + "advertise: {names: store.example}\n",
@@ -58,43 +63,38 @@ BAD = [
     ),
     (
         LISTEN + 'log: {"a\\nb": 2}\n',
-        "'log.a\\nb': is not a key; known here: format, level, audit, audit_scope",
+        "log.a\\nb: has an invisible character; type the key and the spaces before it again",
     ),
     (
         LISTEN + "log: {level: info}\nlog: {level: warn}\n",
-        "log: is given twice, in lines 2 and 3; keep one",
+        "log: is given twice, also in line 2; put all its keys under one",
     ),
     (
         "listen:\n  api: 127.0.0.1:1\n  api: 127.0.0.1:2\n",
-        "listen.api: is given twice, in lines 2 and 3; keep one",
+        "listen.api: is given twice, also in line 2; keep one",
     ),
     # YAML.
     (
         LISTEN + "node:\n\tname: n1\n",
-        "line 3 is not YAML (found character '\\t' that cannot start any token); "
-        "indent with spaces and write key: value",
+        "'\\tname: n1' has a tab; use spaces",
     ),
     (
         "listen:\n  api: [::1]:8001\n",
-        "line 2 is not YAML (expected the node content, but found ':'); "
-        'put an address that begins with [ in quotes, e.g. "[::1]:7001"',
+        "'api: [::1]:8001' has an address that begins with [; put it in quotes, e.g. "
+        '"[::1]:7001"',
     ),
     (
         "a: 1\n---\nb: 2\n",
-        "line 2 is not YAML (but found another document); indent with spaces and write key: value",
+        "this line begins a second document; give each node a file of its own",
     ),
     (
         LISTEN + "node: {name: !!python/object:os.x {}}\n",
-        "line 2 is not YAML (could not determine a constructor for the tag "
-        "'tag:yaml.org,2002:python/object:os.x'); indent with spaces and write key: value",
-    ),
-    (
-        LISTEN + "node: {name: 2024-13-45}\n",
-        "cannot be read as YAML (month must be in 1..12)",
+        "'node: {name: !!python/object:os.x {}}' has a value that begins with a sign of YAML;"
+        " put it in quotes",
     ),
     # node
     (LISTEN + "node: {name: 7}\n", "node.name: 7 is not text; put it in quotes"),
-    (LISTEN + "node: {name: no}\n", "node.name: false is not text; put it in quotes"),
+    (LISTEN + "node: {name: no}\n", "node.name: no is not text; put it in quotes"),
     (LISTEN + "node: {name: ''}\n", f"node.name: '' is not {NAME} or '~'; use e.g. n1"),
     (LISTEN + "node: {name: a/b}\n", f"node.name: 'a/b' is not {NAME} or '~'; use e.g. n1"),
     (LISTEN + "node: {name: a~2}\n", f"node.name: 'a~2' is not {NAME} or '~'; use e.g. n1"),
@@ -117,18 +117,21 @@ BAD = [
     ),
     (LISTEN + "node: {data_dir: 5}\n", "node.data_dir: 5 is not text; put it in quotes"),
     (LISTEN + "node: {weight: 0}\n", "node.weight: 0.0 is not a number above 0; use e.g. 1.0"),
-    (LISTEN + "node: {weight: .inf}\n", "node.weight: inf is not a number above 0; use e.g. 1.0"),
-    (LISTEN + "node: {weight: .nan}\n", "node.weight: nan is not a number above 0; use e.g. 1.0"),
+    (LISTEN + "node: {weight: .inf}\n", "node.weight: .inf is not a number above 0; use e.g. 1.0"),
+    (LISTEN + "node: {weight: .nan}\n", "node.weight: .nan is not a number above 0; use e.g. 1.0"),
     (LISTEN + "node: {weight: two}\n", "node.weight: 'two' is not a number above 0; use e.g. 1.0"),
-    (LISTEN + "node: {weight: yes}\n", "node.weight: true is not a number above 0; use e.g. 1.0"),
+    (LISTEN + "node: {weight: yes}\n", "node.weight: yes is not a number above 0; use e.g. 1.0"),
     (
         LISTEN + "node: {weight: null}\n",
         "node.weight: null is not a number above 0; use e.g. 1.0",
     ),
     # Addresses.
     ("listen: {api: 8001}\n", f"listen.cluster: is missing; give {ADDRESS}, {CLUSTER}"),
-    ("listen: {api: 8001, cluster: a:1}\n", f"listen.api: 8001 is not {ADDRESS}; use {API}"),
-    ("listen: {api: a, cluster: a:1}\n", f"listen.api: 'a' is not {ADDRESS}; use {API}"),
+    (
+        "listen: {api: 8001, cluster: a:1}\n",
+        f"listen.api: 8001 is not {ADDRESS}; did you mean 127.0.0.1:8001?",
+    ),
+    ("listen: {api: a, cluster: a:1}\n", f"listen.api: 'a' is not {ADDRESS}; did you mean a:8001?"),
     ("listen: {api: 'a:0', cluster: a:1}\n", f"listen.api: 'a:0' is not {ADDRESS}; use {API}"),
     (
         "listen: {api: a:1, cluster: 'a:65536'}\n",
@@ -148,7 +151,7 @@ BAD = [
     ),
     (
         "listen: {api: 'http://a:1', cluster: a:1}\n",
-        f"listen.api: 'http://a:1' is not {ADDRESS}; use {API}",
+        f"listen.api: 'http://a:1' is not {ADDRESS}; did you mean a:1?",
     ),
     (
         "listen: {api: [127.0.0.1, 8001], cluster: a:1}\n",
@@ -164,24 +167,23 @@ BAD = [
     ),
     (
         "listen: {api: a:1, cluster: 0.0.0.0:7001}\n",
-        "advertise.cluster: 0.0.0.0:7001 cannot be dialled; use an address that others reach, "
-        "e.g. 192.0.2.10:7001",
+        "advertise.cluster: is needed, because listen.cluster is 0.0.0.0:7001; give an "
+        "address that others reach, e.g. 192.0.2.10:7001",
     ),
     (
         LISTEN + "advertise: {api: 'x'}\n",
-        f"advertise.api: 'x' is not {ADDRESS}; use e.g. 192.0.2.10:8001 or \"[2001:db8::1]:8001\"",
+        f"advertise.api: 'x' is not {ADDRESS}; did you mean x:8001?",
     ),
     # cluster
     (LISTEN + "cluster: {name: 'a/b'}\n", f"cluster.name: 'a/b' is not {NAME}; use e.g. demo"),
     (LISTEN + "cluster: {name: null}\n", f"cluster.name: null is not {NAME}; use e.g. demo"),
     (
         LISTEN + "cluster: {seeds: 127.0.0.1:7001}\n",
-        "cluster.seeds: '127.0.0.1:7001' is not a list of addresses host:port; "
-        "use e.g. [127.0.0.1:7001]",
+        "cluster.seeds: '127.0.0.1:7001' is not a list; put it in [brackets]",
     ),
     (
         LISTEN + "cluster: {seeds: [127.0.0.1]}\n",
-        f"cluster.seeds: '127.0.0.1' is not {ADDRESS}; use {CLUSTER}",
+        f"cluster.seeds: '127.0.0.1' is not {ADDRESS}; did you mean 127.0.0.1:7001?",
     ),
     (
         LISTEN + "cluster: {seeds: [0.0.0.0:7001]}\n",
@@ -248,7 +250,7 @@ BAD = [
     ),
     (
         LISTEN + "limits: {request_timeout: 10s}\n",
-        "limits.request_timeout: '10s' is not a number of seconds above 0; use e.g. 10.0",
+        "limits.request_timeout: '10s' is not a number of seconds above 0; use 10, without a unit",
     ),
     (
         LISTEN + "limits: {shutdown_grace: -1}\n",
@@ -260,8 +262,8 @@ BAD = [
     ),
     (
         LISTEN + "limits: {max_object_bytes: 5GB}\n",
-        "limits.max_object_bytes: '5GB' is not a whole number of bytes of 1 or more; "
-        "use e.g. 5368709120",
+        "limits.max_object_bytes: '5GB' is not a whole number of bytes of 1 or more; use "
+        "5000000000, without a unit",
     ),
     (
         LISTEN + "repair: {scrub_bytes_per_second: 0}\n",
@@ -284,7 +286,7 @@ BAD = [
     ),
     (
         LISTEN + "log: {level: off}\n",
-        "log.level: false is not a level; use critical, error, warn, info, debug or trace",
+        "log.level: off is not a level; use critical, error, warn, info, debug or trace",
     ),
 ]
 
@@ -302,7 +304,7 @@ def test_a_bad_file_is_refused_in_one_line(tmp_path: Path, text: str, line: str)
     path = written(tmp_path, text)
     with pytest.raises(ConfigError) as refusal:
         load(path, host_name="host")
-    assert str(refusal.value) == f"{path}: {line}"
+    assert re.sub(r", line \d+", "", str(refusal.value), count=1) == f"{path}: {line}"
     assert len(str(refusal.value).splitlines()) == 1
 
 
@@ -321,7 +323,7 @@ def test_a_missing_file_or_a_folder_is_refused(tmp_path: Path) -> None:
 def test_a_file_that_is_not_utf8_or_too_large_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "n.yaml"
     path.write_bytes(b"# fine\nnode: {name: caf\xe9}\n")
-    with pytest.raises(ConfigError, match="line 2 is not UTF-8; save the file as UTF-8"):
+    with pytest.raises(ConfigError, match="line 2: is not UTF-8; save the file as UTF-8"):
         load(path, host_name="host")
     path.write_bytes(b"#" * (1 << 20) + b"\n")
     with pytest.raises(ConfigError, match="is larger than 1048576 bytes"):
@@ -344,7 +346,7 @@ def test_a_data_dir_that_is_a_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as refusal:
         load(path, host_name="host")
     assert str(refusal.value) == (
-        f"{path}: node.data_dir: {tmp_path / 'data'} is not a folder; "
+        f"{path}, line 2: node.data_dir: {tmp_path / 'data'} is not a folder; "
         "give the path of a folder, new or not"
     )
 
@@ -443,7 +445,7 @@ def test_the_sample_shows_every_setting_at_its_default() -> None:
         base=folder,
         host_name="host",
     )
-    assert sample == bare
+    assert msgspec.structs.replace(sample, file=None) == bare
     text = (folder / "node.yaml").read_text()
     assert "\naccess: " in text
     for key in RULES:

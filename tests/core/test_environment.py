@@ -21,8 +21,11 @@ BAD = {
     "DYNAMO_NAME": ("a/b", "'a/b' is not a name of 1 to 128 bytes without control characters or "
                     "'/' or '~'; use e.g. n1"),
     "DYNAMO_JOIN": ("n1:7001,n2", "'n2' is not an address host:port with a port of 1 to 65535; "
-                    'use e.g. 127.0.0.1:7001 or "[::1]:7001"'),
+                    "did you mean n2:7001?"),
     "DYNAMO_CLUSTER_SEED": ("n1:7001", "is not a setting; did you mean DYNAMO_CLUSTER_SEEDS?"),
+    "DYNAMO_DATA_DIR": ("/data", "is not a setting; did you mean DYNAMO_NODE_DATA_DIR?"),
+    "DYNAMO_NODE_ZONE": ('"z1"', "'\"z1\"' has quotes, which become part of it; leave them out"),
+    "DYNAMO_CLUSTER_SECRET": ("abc\r", "the value has an invisible character; type it again"),
     "DYNAMO_XYZ": ("1", "is not a setting; see conf/node.yaml"),
 }  # fmt: skip
 
@@ -100,4 +103,6 @@ def test_a_mistake_in_the_file_is_still_found_there(file: Path) -> None:
     file.write_text("listen: 5")
     with pytest.raises(ConfigError) as refused:
         load(file, host_name="host", environ={"DYNAMO_LISTEN_API": "127.0.0.1:1"})
-    assert str(refused.value) == f"{file}: listen: is 5; put keys under it: api, cluster, s3, admin"
+    assert str(refused.value) == (
+        f"{file}, line 1: listen: is 5; put keys under it: api, cluster, s3, admin"
+    )

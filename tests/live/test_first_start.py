@@ -142,11 +142,12 @@ def machines(tmp_path: Path) -> Iterator[tuple[Machine, Machine]]:
 def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
     machines: tuple[Machine, Machine],
 ) -> None:
-    """With `pip install dynamo-node` on both machines, these are five commands."""
+    """With `pip install dynamo-node` on both machines, these are six commands."""
     one, other = machines
-    invitation, _, make_bucket, login = one.leave_running(
-        "dynamo init --name n1", until="DYNAMO_KEY="
-    )[1:]
+    invite, _, make_bucket, login = one.leave_running("dynamo init --name n1", until="DYNAMO_KEY=")[
+        1:
+    ]
+    invitation = one.run(invite).strip()  # The log goes into a pipe, so it has no secrets.
     (one.folder / "wiretap.py").write_text(WIRETAP)
     one.leave_running("python wiretap.py", until="listening")
     other.leave_running(f"{invitation} --name n2", until="n2 has joined the cluster")
@@ -155,7 +156,7 @@ def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
     # The key works on both nodes, over TLS alone.
     one.run(login)
     one.run("echo 'nobody else hears this' > greeting; dynamo cp greeting first/")
-    key = login.split()[0].removeprefix("DYNAMO_KEY=")
+    key = (one.folder / "data/n1/secrets/first_key").read_text().strip()
     get = f"curl -s -H 'Authorization: Bearer {key}' --cacert data/n2/secrets/ca.pem"
     path = "/v1/buckets/first/objects/greeting"
     assert one.run("dynamo cp first/greeting -") == "nobody else hears this\n"
@@ -170,3 +171,16 @@ def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
     assert "no_credentials" in one.run(f"curl -sk https://10.9.0.2:8001{path}")
     assert one.run("curl -s http://10.9.0.2:8001/healthz") == '{"status":"up"}'
     assert path.encode() in (one.folder / "tapped").read_bytes()
+
+
+def test_one_command_adds_a_node_to_a_cluster_without_a_secret(
+    machines: tuple[Machine, Machine],
+) -> None:
+    one, other = machines
+    secret = "--set 'cluster.secret=[null]' --set access=open"
+    one.leave_running(f"dynamo init --name n1 {secret}", until="The cluster begins with n1")
+    one.run("sed -i '/^cluster:/,/null/d' node.yaml")  # As under a release without secrets.
+    invitation = one.run("dynamo invite").strip()
+    assert invitation == "dynamo init --join 10.9.0.1:7001 --set access=open"
+    other.leave_running(f"{invitation} --name n2", until="n2 has joined the cluster")
+    assert other.run("curl -s http://10.9.0.2:8001/v1/buckets") == '{"buckets":[]}'

@@ -6,19 +6,26 @@ import errno
 import os
 import shlex
 import shutil
+import socket
 import stat
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from dynamo import log
 from dynamo.config import ConfigError, build
 from dynamo.config.commands import invitation, login
 from dynamo.config.first_start import Preparation, prepare
+from dynamo.config.seed_inquiry import SeedNews
+from dynamo.coordinator.secrets.access_keys import NewKey
 from dynamo.core.access.secret_strength import is_weak
+from dynamo.node.access_setup import tell_cluster, tell_first_key
+from tests.support.logs import hearing
 
 HERE, THERE = "127.0.0.1", "192.0.2.1"
 STRONG = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
+NOBODY, CLOSED = SeedNews(), SeedNews(is_running=True)
 TOKEN = "a token that an operator chose"
 
 
@@ -27,6 +34,7 @@ def start(
     api: str = HERE,
     cluster: str = HERE,
     settings: dict[str, Any] | None = None,
+    news: SeedNews = NOBODY,
     **sections: Any,
 ) -> Preparation:
     """Prepare the start of a node with these hosts in `listen` and these settings of `cluster`."""
@@ -39,7 +47,7 @@ def start(
             **sections,
         }
     )
-    return prepare(config, os.urandom)
+    return prepare(config, os.urandom, lambda seeds, name: news if seeds else SeedNews())
 
 
 def use(folder: Path) -> None:
@@ -92,14 +100,41 @@ def test_a_node_without_other_seeds_than_itself_is_the_first(tmp_path: Path) -> 
 
 
 def test_a_new_node_joins_only_with_the_secret(tmp_path: Path) -> None:
-    """It makes no admin token, because the cluster has one."""
+    """It only offers an admin token if the cluster turns out to have none."""
     settings = {"seeds": ["192.0.2.2:7001"]}
     with pytest.raises(ConfigError, match="Run `dynamo invite` on a node of the cluster"):
-        start(tmp_path, THERE, THERE, settings)
+        start(tmp_path, THERE, THERE, settings, CLOSED)
     made = start(tmp_path, THERE, THERE, {**settings, "secret": STRONG})
     assert made.config.cluster.secrets == (STRONG,)
     assert made.shared_admin_token == ""
+    assert made.spare_admin_token != "", "Nodes that start together have no first one."
     assert files(tmp_path) == {"ca.pem", "members.pem"}
+
+
+def test_a_new_node_joins_a_cluster_without_a_secret_but_starts_none(tmp_path: Path) -> None:
+    """It may be the emptied node of a cluster with a secret, whose other nodes are down."""
+    settings: dict[str, Any] = {"seeds": ["192.0.2.2:7001"]}
+    with pytest.raises(ConfigError, match=r"No node in cluster.seeds answers.*`secret: \[null\]`"):
+        start(tmp_path, THERE, THERE, settings)
+    assert start(tmp_path, THERE, THERE, {**settings, "secret": [None]}).config.cluster.sends_open
+    made = start(tmp_path, THERE, THERE, settings, SeedNews(True, has_no_secret=True))
+    assert (made.config.cluster.sends_open, made.config.access) == (True, None)
+
+
+def test_a_node_that_joins_a_cluster_without_keys_asks_for_none(tmp_path: Path) -> None:
+    settings = {"seeds": ["192.0.2.2:7001"]}
+    news = SeedNews(True, has_no_secret=True, has_no_keys=True)
+    assert start(tmp_path, THERE, THERE, settings, news).config.access == "open"
+    use(tmp_path)
+    assert start(tmp_path, THERE, THERE, settings).config.access == "open"
+    assert start(tmp_path, THERE, THERE, settings, access="keys").config.access == "keys"
+
+
+def test_nobody_is_told_to_delete_the_secret_of_the_cluster(tmp_path: Path) -> None:
+    start(tmp_path, THERE, THERE)
+    (tmp_path / "data" / "secrets" / "cluster").write_bytes(b"")
+    with pytest.raises(ConfigError, match=r"Copy it from another node or a backup$"):
+        start(tmp_path, THERE, THERE)
 
 
 def test_a_node_that_was_used_before_starts_without_a_secret(tmp_path: Path) -> None:
@@ -152,17 +187,15 @@ def test_a_full_disk_is_named_as_such(tmp_path: Path, monkeypatch: pytest.Monkey
         start(tmp_path, THERE, THERE)
 
 
-def test_a_new_node_refuses_a_weak_secret_and_offers_another(tmp_path: Path) -> None:
+def test_a_new_node_refuses_a_weak_secret_unless_its_cluster_runs(tmp_path: Path) -> None:
     """A node that was used before goes on with it. So does a new one that also knows a good one,
     because the cluster may be about to change its secret."""
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError, match=r"can be guessed.*openssl rand"):
         start(tmp_path, THERE, THERE, {"secret": "demo"})
-    offered = [word for word in str(refused.value).split() if len(word) > 30]
-    assert len(offered) == 1
-    assert not is_weak(offered[0])
-    # A new secret is of no use to a node that joins others.
-    with pytest.raises(ConfigError, match="Perhaps it was not copied whole"):
-        start(tmp_path, THERE, THERE, {"secret": "demo", "seeds": ["192.0.2.9:7001"]})
+    joining = {"secret": "demo", "seeds": ["192.0.2.9:7001"]}
+    with pytest.raises(ConfigError, match="None of them answers"):
+        start(tmp_path, THERE, THERE, joining)
+    assert start(tmp_path, THERE, THERE, joining, CLOSED).config.cluster.secrets == ("demo",)
     both = start(tmp_path, THERE, THERE, {"secret": ["demo", STRONG]})
     assert both.config.cluster.secrets == ("demo", STRONG)
     assert start(tmp_path, THERE, HERE, {"secret": "demo"}).config.cluster.secrets == ("demo",)
@@ -208,6 +241,32 @@ def test_an_invitation_has_all_that_members_have_in_common(tmp_path: Path) -> No
         *("--set", "cluster.name=my files"),
         *("--set", "cluster.partitions=512", "--set", "replication.n=2"),
     ]
+
+
+def test_an_invitation_has_all_secrets_while_they_change(tmp_path: Path) -> None:
+    made = start(tmp_path, settings={"secret": [None, STRONG]})
+    assert shlex.split(invitation(made.config))[-1] == f'cluster.secret=[null, "{STRONG}"]'
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o640, None])
+def test_secrets_only_go_into_a_log_that_nobody_else_reads(
+    tmp_path: Path, mode: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without a mode the log is a socket, as under systemd."""
+    made, key = start(tmp_path, THERE, THERE), NewKey("DK1", "the-secret-of-the-key")
+    one, other = socket.socketpair()
+    with one, other, open(tmp_path / "log", "w+") as file:
+        os.fchmod(file.fileno(), mode or 0)
+        monkeypatch.setattr(log, "_is_private", False)
+        output = log.LogOutput(file.fileno() if mode else one.fileno())
+        with hearing(log.observer(output, "json", log.level())):
+            tell_cluster(made)
+            tell_first_key(made, key)
+        written = (tmp_path / "log").read_text() if mode else other.recv(100_000).decode()
+    secrets = (made.shared_admin_token, made.config.cluster.secrets[0], key.secret)
+    assert [secret in written for secret in secrets] == [mode == 0o600] * 3
+    assert "secrets/first_key" in written
+    assert (tmp_path / "data/secrets/first_key").read_text() == "DK1.the-secret-of-the-key\n"
 
 
 def test_the_command_for_a_login_names_the_authority_if_the_node_made_its_certificate(

@@ -1,0 +1,170 @@
+"""The text of a configuration file: its values, and the line in which each of them stands."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import yaml
+
+from dynamo.config.schema import ConfigError
+from dynamo.config.validation import shown
+
+FILE_BYTES_MAX = 1 << 20
+LEVELS_MAX = 3
+"""Levels of keys that a valid file can have, as in `cluster.tls.ca`."""
+
+LINES_BACK_MAX = 50
+
+_SYNTAX_ADVICE = (
+    (r"\t", "has a tab; use spaces"),
+    (r"[\u00a0\u2000-\u200b\u202f\u3000]", "has a special blank; type its spaces again"),
+    (r"[“”„‘’]", 'has curly quotes; use straight ones: "'),
+    (r"^```", "is left from the page that the text was copied from; delete it"),
+    (r"^(---|\.\.\.)", "begins a second document; give each node a file of its own"),
+    (r"\]:[0-9]", 'has an address that begins with [; put it in quotes, e.g. "[::1]:7001"'),
+    (r"^\s*(//|;|/\*)", "is no setting; a comment begins with #"),
+    (r"^\s*[\w.]+\s*=", "has an equals sign; write key: value"),
+    (r"^\s*-[^-\s]", "has no space after the hyphen; write - value"),
+    (r"^\s*[\w.]+:\S", "has no space after the colon; write key: value"),
+    (r"^\s*\w+(\s[^:]*|\s\S+:\S+)?$", "has no colon after the key; write key: value"),
+    (r'^[^"]*"[^"]*$|^[^\']*\'[^\']*$', "has a quote that does not end; add the second one"),
+    (r"\[[^\]]*$|\{[^}]*$", "has a bracket that may not end; close it"),
+    (r'"[^"]*\\', "has a backslash in double quotes; use single quotes"),
+    (r":\s+[!&*@%`|>]", "has a value that begins with a sign of YAML; put it in quotes"),
+    (r"\{.*: [^,{]*: ", "lacks a comma between two settings; add it"),
+    (r"^[^{]*: .*:( |$)", "has a second colon; give each key a line, or put the value in quotes"),
+)
+"""Patterns for a line that is no YAML, each with the mistake and its remedy."""
+
+_INDENTATION = "does not fit to the lines above; indent all keys of a section by the same spaces"
+
+
+class Written(NamedTuple):
+    """A key as it stands in the file."""
+
+    line: int
+    values: tuple[yaml.ScalarNode, ...]
+    """The key's value, or the entries of its list. A section has none."""
+
+
+class _Loader(yaml.SafeLoader):
+    """Leaves dates as text, because no setting is a date."""
+
+
+_Loader.add_constructor("tag:yaml.org,2002:timestamp", lambda loader, node: node.value)
+
+
+def read_text(path: str) -> str:
+    """Return the text of a file in UTF-8, or in UTF-16 as Windows writes it."""
+    try:
+        with open(path, "rb") as file:
+            raw = file.read(FILE_BYTES_MAX + 1)
+    except PermissionError:
+        problem = "cannot be read by this user; let the user of the node read it"
+        raise ConfigError("", problem) from None
+    except OSError as error:
+        problem = f"cannot be read ({error.strerror}); give the path of a node's YAML file"
+        raise ConfigError("", problem) from None
+    if len(raw) > FILE_BYTES_MAX:
+        raise ConfigError("", f"is larger than {FILE_BYTES_MAX} bytes; give a node's YAML file")
+    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        text = raw.decode("utf-16" if is_wide else "utf-8-sig")
+        line = text.count("\n", 0, text.index("\0")) + 1 if "\0" in text else 0
+    except UnicodeDecodeError as error:
+        line = raw.count(b"\n", 0, error.start) + 1
+    if line:
+        raise ConfigError("", "is not UTF-8; save the file as UTF-8", line=line)
+    return text
+
+
+def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
+    """Return the mapping in a YAML text, and its keys by their full names.
+
+    Raise `ConfigError` also for a key that is given twice, because PyYAML would use the second.
+    """
+    keys: dict[str, Written] = {}
+    try:
+        root = yaml.compose(text, _Loader)
+        if root is not None:
+            _collect(root, "", keys, LEVELS_MAX)
+        values = None if root is None else _Loader("").construct_document(root)
+    except yaml.MarkedYAMLError as error:
+        raise _explain_syntax(text, error) from None
+    except yaml.reader.ReaderError as error:
+        problem = f"has the invisible character U+{error.character:04X}; type the line again"
+        raise ConfigError("", problem, line=text.count("\n", 0, error.position) + 1) from None
+    except (ValueError, LookupError, RecursionError):
+        problem = "has a value that cannot be read; compare it with conf/node.yaml"
+        raise ConfigError("", problem) from None
+    if values is None:
+        raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
+    if not isinstance(values, dict):
+        held = "a list" if isinstance(values, list) else "no keys"
+        raise ConfigError("", f"holds {held}; give sections such as listen: and node:")
+    return values, keys
+
+
+def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
+    """Return the place of a key, also if it is mistyped. For a missing key, return its section."""
+    mistyped = (
+        written
+        for name, written in keys.items()
+        if re.match(rf"{re.escape(key)}[:= ]", name)
+        or name.encode("unicode_escape") == key.encode()
+    )
+    section = keys.get(key.rpartition(".")[0])
+    return keys.get(key) or next(mistyped, None) or (section and Written(section.line, ()))
+
+
+def read_value(text: str) -> object:
+    """Return a value as it would be read from a file, or the text itself if it is no YAML."""
+    try:
+        return yaml.load(text, _Loader)
+    except (yaml.YAMLError, ValueError, LookupError, RecursionError):
+        return text
+
+
+def _collect(section: yaml.Node, prefix: str, keys: dict[str, Written], levels: int) -> None:
+    for key, value in section.value if isinstance(section, yaml.MappingNode) else ():
+        if not isinstance(key, yaml.ScalarNode):
+            problem = "has a placeholder or brackets in place of a key; write key: value"
+            raise ConfigError("", problem, line=key.start_mark.line + 1)
+        name, line = f"{prefix}{key.value}", key.start_mark.line + 1
+        if name in keys:
+            # A user who keeps only one of two sections loses the settings of the other.
+            advice = "put all its keys under one" if value.id == "mapping" else "keep one"
+            problem = f"is given twice, also in line {keys[name].line}; {advice}"
+            raise ConfigError(name, problem, line=line)
+        entries = value.value if isinstance(value, yaml.SequenceNode) else [value]
+        keys[name] = Written(line, tuple(e for e in entries if isinstance(e, yaml.ScalarNode)))
+        if levels > 1:
+            _collect(value, f"{name}.", keys, levels - 1)
+
+
+def _explain_syntax(text: str, error: yaml.MarkedYAMLError) -> ConfigError:
+    """Return the error for the line that most likely has the mistake.
+
+    PyYAML often notices a mistake only in a later line.
+    """
+    lines = [re.sub(r"(^|\s)#.*", "", line).rstrip() for line in text.splitlines()] or [""]
+    marks = [mark.line for mark in (error.problem_mark, error.context_mark) if mark is not None]
+    noticed = min(marks[0] if marks else 0, len(lines) - 1)
+    before = [n for n in range(max(noticed - LINES_BACK_MAX, 0), noticed) if lines[n]][-1:]
+    begun = [] if "block" in (error.context or "") else marks[1:]
+    for number in (*begun, noticed, *before):
+        line = lines[min(number, len(lines) - 1)]
+        for pattern, advice in _SYNTAX_ADVICE:
+            if re.search(pattern, line[:1000]):
+                return _refuse_line(line, number, advice)
+    return _refuse_line(lines[noticed], noticed, _INDENTATION)
+
+
+def _refuse_line(line: str, number: int, advice: str) -> ConfigError:
+    # A line without a key may be an entry in a list of secrets.
+    is_harmless = re.match(r"\s*\w{1,25}\s*([:= ]|$)", line) and not re.search("secret|token", line)
+    told = shown(line.strip(" ")) if is_harmless else "this line"
+    return ConfigError("", f"{told} {advice}", line=number + 1)
