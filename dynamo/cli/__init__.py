@@ -6,7 +6,9 @@ in `dynamo.cli.verbs`, and is imported only when it is used. So the command star
 
 from __future__ import annotations
 
+import codecs
 import errno
+import io
 import os
 import signal
 import sys
@@ -16,6 +18,9 @@ from typing import NoReturn
 CLEANUP_S = 5.0
 """After a signal, others are ignored for so many seconds, in which the verb removes its temporary
 files. If a terminal is closed, the kernel and the shell both send HUP."""
+
+_PLAIN_SIGNS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
+"""Signs of ASCII, one for each sign, so that the columns of tables stay in line."""
 
 
 def main() -> None:
@@ -61,21 +66,63 @@ def _run() -> None:
 
     if None in (sys.stdin, sys.stdout, sys.stderr):
         sys.exit("The standard input, output and error must be open. They may be /dev/null.")
+    _use_placeholders()
+    status, last_words = 1, ""
     try:
-        status = root.main(prog_name="dynamo", standalone_mode=False)
+        try:
+            status = root.main(prog_name="dynamo", standalone_mode=False)
+        except click.ClickException as error:
+            status = error.exit_code
+            error.show()
         sys.stdout.flush()
-    except click.ClickException as error:
-        error.show()
-        status = error.exit_code
     except OSError as error:
-        if error.errno != errno.EPIPE:
-            click.echo(f"The output cannot be written: {error.strerror}.", err=True)
-        # Python would try to write the rest at its end.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        status = 1
+        status, last_words = 1, _describe(error)
+    except UnicodeEncodeError as error:
+        status = 2
+        last_words = (
+            f"{error.object[:200]!a} has bytes that are no text here. Check LANG and LC_ALL."
+        )
     except click.Abort as abort:
         if isinstance(abort.__cause__, KeyboardInterrupt):
             _end_by_interrupt()
-        click.echo("Nothing was changed.", err=True)
-        status = 1
+        last_words = "Nothing was changed."
+    except Exception as error:
+        if sys.flags.dev_mode:
+            raise
+        last_words = (
+            f"dynamo could not go on ({type(error).__name__}). Check that the address is that of a "
+            "node, and that this command is not older than the node. If both are true, this is a "
+            "bug. PYTHONDEVMODE=1 shows the details for a report."
+        )
+    for stream, text in ((sys.stdout, ""), (sys.stderr, last_words and f"{last_words}\n")):
+        try:
+            stream.write(text)
+            stream.flush()
+        except OSError:
+            # Python would try to write the rest at its end.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
     sys.exit(status)
+
+
+def _describe(error: OSError) -> str:
+    """Return the sentence for an error of this machine that no verb has expected."""
+    if error.filename:
+        return f"{error.filename!r} cannot be used: {error.strerror}."
+    if error.errno == errno.ENOENT:
+        return "The current folder does not exist any more. Change to another one."
+    return "" if error.errno == errno.EPIPE else f"The output cannot be written: {error.strerror}."
+
+
+def _use_placeholders() -> None:
+    """Let the standard streams replace characters that the terminal's encoding does not have."""
+
+    def replace(error: UnicodeError) -> tuple[str, int]:
+        assert isinstance(error, UnicodeEncodeError)
+        lacking = error.object[error.start : error.end].translate(_PLAIN_SIGNS)
+        return lacking.encode("ascii", "backslashreplace").decode(), error.end
+
+    codecs.register_error("placeholder", replace)
+    handlers = (sys.stdin, "replace"), (sys.stdout, "placeholder"), (sys.stderr, "placeholder")
+    for stream, handler in handlers:
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors=handler)

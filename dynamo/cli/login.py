@@ -21,6 +21,7 @@ from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
 
 FILE_BYTES_MAX = 1024 * 1024
+REPLACED = ".replaced"
 
 _FOR_ADMIN = ("cluster", "problems", "events", "repair", "background", "keys")
 """Words after `/v1/` in the paths for which a node wants the admin token."""
@@ -120,8 +121,8 @@ def store_login(login: Login | None) -> None:
         raise Failure("This user has no home directory. Set DYNAMO_KEY instead.")
     try:
         if login is None:
-            if os.path.exists(path):
-                os.unlink(path)
+            for each in filter(os.path.exists, (path, path + REPLACED)):
+                os.unlink(each)
             return
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
         draft = f"{path}.{os.getpid()}"
@@ -132,6 +133,13 @@ def store_login(login: Login | None) -> None:
         raise Failure(f"{path} cannot be written: {error.strerror}.") from None
 
 
+def set_login_aside() -> str:
+    """Keep the stored login under another name, and return it. Nobody else may have its key."""
+    path = str(login_file())
+    os.replace(path, path + REPLACED)
+    return path + REPLACED
+
+
 def present_login(node: str) -> Login:
     """Return the login for a node that the user named, "" if the user named none.
 
@@ -140,8 +148,8 @@ def present_login(node: str) -> Login:
     """
     given = Login(
         node,
-        os.environ.get("DYNAMO_KEY", ""),
-        os.environ.get("DYNAMO_ADMIN_TOKEN", ""),
+        read_variable("DYNAMO_KEY"),
+        read_variable("DYNAMO_ADMIN_TOKEN"),
         _read_ca(os.environ.get("DYNAMO_CA", "")),
     )
     stored = read_login()
@@ -151,6 +159,23 @@ def present_login(node: str) -> Login:
     if given.has_credentials:
         stored = stored._replace(key="", admin_token="")
     return Login(*(mine or kept for mine, kept in zip(given, stored, strict=True)))
+
+
+def read_variable(name: str) -> str:
+    """Return the credential in an environment variable, or ""."""
+    return check_credential(os.environ.get(name, ""), name)
+
+
+def check_credential(text: str, source: str) -> str:
+    """Return a credential without the blanks around it. Raise `Failure` if it cannot be sent."""
+    text = text.strip().removeprefix("\ufeff")
+    if not text.isprintable() or max(text, default="") > "\xff":
+        raise Failure(
+            f"{source} has a character that no key or token has, such as a curly quote or a line "
+            "break. Copy it again.",
+            WRONG_USE,
+        )
+    return text
 
 
 def _read_ca(path: str) -> str:

@@ -55,12 +55,13 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
     from dynamo.config.machine_check import check_usable
 
     try:
-        config = load(path, host_name=socket.gethostname())
+        config = load(path, host_name=socket.gethostname(), environ=os.environ)
         yield Finding("ok", f"{printable(path)} is valid.")
+        yield from (Finding("warn", printable(doubt)) for doubt in config.doubts)
         if _is_running(session, config):
             yield Finding("ok", f"{printable(config.node.name)} is running on {config.listen.api}.")
         else:
-            check_usable(config, path)
+            check_usable(config, path, os.environ)
             yield Finding("ok", "Its ports are free.")
     except ConfigError as error:
         yield Finding("bad", printable(str(error)), "Correct the file. The node does not start.")
@@ -102,7 +103,7 @@ def _check_seeds(config: Config) -> Iterator[Finding]:
     for seed in seeds:
         try:
             socket.create_connection((seed.host, seed.port), CONNECT_S).close()
-        except OSError:
+        except (OSError, UnicodeError):
             silent.append(str(seed))
     if seeds and len(silent) < len(seeds):
         yield Finding("ok", "Other nodes can be reached.")

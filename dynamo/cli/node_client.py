@@ -13,7 +13,16 @@ import secrets
 import select
 import socket
 from collections.abc import Callable, Iterable, Mapping
-from http.client import HTTPConnection, HTTPException, HTTPMessage, HTTPResponse, HTTPSConnection
+from http.client import (
+    BadStatusLine,
+    HTTPConnection,
+    HTTPException,
+    HTTPMessage,
+    HTTPResponse,
+    HTTPSConnection,
+    IncompleteRead,
+    RemoteDisconnected,
+)
 from ssl import SSLCertVerificationError, SSLError
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
@@ -21,6 +30,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from dynamo.cli.failure import NOT_DONE, STATUSES, Failure
 from dynamo.cli.login import NO_LOGIN, Login
 from dynamo.cli.node_list import NodeList, short
+from dynamo.cli.words import printable
 
 T = TypeVar("T")
 
@@ -48,6 +58,9 @@ BODY_BYTES_MAX = 64 * 1024 * 1024
 
 _ENDS_ALL = ("no_such_bucket", "storage_full")
 """Codes of errors that all files of a copy would meet."""
+
+_WRONG_TIME, _WRONG_NAME = (9, 10), (62, 64)
+"""OpenSSL's codes for a certificate that is not valid now, and for one of another host."""
 
 Read = Callable[[HTTPResponse], T]
 Blocks = Callable[[], Iterable[bytes]]
@@ -161,7 +174,7 @@ class NodeClient:
         if method in ("PUT", "DELETE"):
             sent["Idempotency-Key"] = secrets.token_hex(16)
         if body is not None:
-            data = json.dumps(body).encode()
+            data = json.dumps(body, ensure_ascii=False).encode()
             sent |= {"Content-Type": "application/json", "Content-Length": str(len(data))}
             blocks = lambda: (data,)  # noqa: E731
         target = f"{path}?{urlencode(query, quote_via=quote)}" if query else path
@@ -231,11 +244,11 @@ class NodeClient:
                 if response.will_close or not complete:
                     self.close()
                 return result
-            except SSLError as error:
-                self.close()
-                raise self._untrusted(error) from None
             except (OSError, HTTPException) as error:
                 self.close()
+                # A node that ends in the middle of an answer breaks TLS too.
+                if isinstance(error, SSLError) and not sent:
+                    raise self._untrusted(error) from None
                 if sent and not repeat:
                     raise Failure(
                         f"The connection broke before the answer came ({_why(error)}). The request "
@@ -254,13 +267,19 @@ class NodeClient:
         code = _field(answer, "code") or _field(answer, "error")
         if not detail:
             detail = f"{short(self.nodes.current)} answered with status {answer.status}."
+            if answer.status < 500:
+                detail += " Is this listen.api of a node, and not its port for S3 or for nodes?"
         if code == "no_credentials" and not text:
-            detail += " Log in with `dynamo login`."
+            node = self.nodes.current
+            if self._login.has_credentials and not self._login.credentials(node, "/"):
+                detail += f" Yours is only sent over TLS. Use --node https://{short(node)}."
+            else:
+                detail += " Log in with `dynamo login`."
         status = STATUSES.get(answer.status, NOT_DONE)
         if code == "digest_mismatch":
             status = NOT_DONE
         return Failure(
-            detail,
+            detail if text else printable(detail),
             status,
             code,
             document=answer.body if self._keep_errors else b"",
@@ -344,14 +363,26 @@ class NodeClient:
     def _untrusted(self, error: SSLError) -> Failure:
         """Return the error for a node with which no secure connection is possible."""
         where = short(self.nodes.current)
-        if isinstance(error, SSLCertVerificationError):
-            return Failure(
-                f"The certificate of {where} is not trusted ({error.verify_message}). If the node "
-                f"made it by itself, run `dynamo login {where} --ca FILE` with the file "
-                "secrets/ca.pem from its data directory.",
-                ends_all=True,
+        if not isinstance(error, SSLCertVerificationError):
+            plain = where.replace("https://", "http://")
+            text = f"{where} does not talk TLS. A node without a certificate is at {plain}."
+        elif error.verify_code in _WRONG_NAME:
+            text = (
+                f"The certificate of {where} is for another host name. Use the address in the "
+                "node's advertise.api, or add this name to its advertise.names."
             )
-        return Failure(f"{where} does not talk TLS ({error.reason}).", ends_all=True)
+        elif error.verify_code in _WRONG_TIME:
+            text = (
+                f"The certificate of {where} has ended or has not begun. Check the clocks of both "
+                "machines. If they are right, renew the certificate."
+            )
+        else:
+            text = (
+                f"The certificate of {where} is not trusted. If the node made it by itself, run "
+                f"`dynamo login {where} --ca FILE` with the file secrets/ca.pem from its data "
+                "directory."
+            )
+        return Failure(text, ends_all=True)
 
     def _greet(self, connection: HTTPConnection) -> None:
         """Raise an error if the node is frozen, or in another cluster than it was before."""
@@ -396,6 +427,8 @@ class NodeClient:
         if not self._was_answered or tries.rounds >= ROUNDS_MAX or not tries.wait(tries.rounds):
             asked = ", ".join(short(url) for url in sorted(tries.silent))
             start = "Start it" if len(tries.silent) == 1 else "Start one of them"
+            if isinstance(error, socket.gaierror) or type(error) is BadStatusLine:
+                start = "Check the address"
             hint = " If this machine has no node yet, `dynamo init` makes one."
             raise Failure(
                 f"No node answers at {asked} ({_why(error)}). {start}, or name another one with "
@@ -472,5 +505,11 @@ def _field(answer: NodeAnswer, name: str) -> str:
 def _why(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "it took too long"
+    if isinstance(error, socket.gaierror):
+        return "this name has no IP address"
+    if isinstance(error, RemoteDisconnected | IncompleteRead | SSLError):
+        return "the connection was closed"
+    if isinstance(error, HTTPException) and type(error) is not HTTPException:
+        return "what listens there does not talk plain HTTP"
     text = getattr(error, "strerror", None) or str(error) or type(error).__name__
     return str(text)[:1].lower() + str(text)[1:]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 import socket
 from typing import Any
 from urllib.parse import urlsplit
@@ -25,7 +26,8 @@ def node_url(text: str) -> str:
         host = port = None
     if (
         not host
-        or " " in host
+        or not re.fullmatch(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+(%\w+)?", host)
+        or port == 0
         or parts.scheme not in ("http", "https")
         or parts.path not in ("", "/")
     ):

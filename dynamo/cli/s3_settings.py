@@ -266,3 +266,11 @@ files = S3FileSystem(
     ),
 }
 """The clients by the names that `dynamo connect` takes."""
+
+CA_VARIABLES = {
+    **dict.fromkeys(S3_CLIENTS, "SSL_CERT_FILE"),
+    **dict.fromkeys(("aws", "boto3", "django", "s3fs"), "AWS_CA_BUNDLE"),
+    **dict.fromkeys(("aws-js", "minio-js"), "NODE_EXTRA_CA_CERTS"),
+    "curl": "CURL_CA_BUNDLE",
+}
+"""The variable from which each client reads the certificates that it trusts."""

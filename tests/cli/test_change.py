@@ -82,7 +82,7 @@ def test_buckets_show_their_size_if_the_node_knows_it(store: FakeStore) -> None:
         "BUCKET  FILES     SIZE  COPIES   CONFLICTS  MADE\n"
         "old/        –        –  default  latest     today 07:00\n"
         "new/      ~25  ~3.4 MB  default  latest     today 07:00\n"
-        "~ about, because a node is away or still counts\n"
+        "~ about, because a node is away or still counts, or the bucket has many versions\n"
     )
 
 

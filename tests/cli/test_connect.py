@@ -87,6 +87,8 @@ def test_connect_says_how_a_client_trusts_certificates_that_the_nodes_made() -> 
         store_login(Login("https://127.0.0.1:1", "DK1.secret", "", authority))
         result = run_command(*asked, url="https://127.0.0.1:1")
         assert ("AWS_CA_BUNDLE" in result.stderr) is is_told
+    told = run_command("connect", "restic", *asked[2:], url="https://127.0.0.1:1").stderr
+    assert [word for word in told.split() if "=" in word] == ["SSL_CERT_FILE=/PATH/ca.pem"]
 
 
 def test_connect_explains_how_to_switch_s3_on(store: FakeStore) -> None:

@@ -7,10 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.config import Address, load
+from dynamo.config import Address, load, seed_inquiry
 from tests.support.fake_store import run_command
 
 SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
+
+
+@pytest.fixture(autouse=True)
+def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, tuple[int, bytes]]:
+    """Return the answers of nodes to a stranger, by path. No request leaves this process."""
+    told: dict[str, tuple[int, bytes]] = {}
+    monkeypatch.setattr(seed_inquiry, "_get", lambda _, path: told.get(path, (None, b"")))
+    return told
 
 
 def init(*args: str) -> str:
@@ -47,7 +55,7 @@ def test_a_machine_without_a_network_keeps_to_itself() -> None:
 
 def test_a_node_that_joins_keeps_the_secret_in_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is not in the configuration, which others may read."""
-    result = run_command("init", "--join", "192.0.2.2:7001")
+    result = run_command("init", "--address", "192.0.2.1", "--join", "192.0.2.2:7001")
     assert result.stderr.startswith("To join, a node needs the secret of the cluster.")
     monkeypatch.setenv("DYNAMO_CLUSTER_SECRET", SECRET)
     assert init("--join", "192.0.2.2:7001", "--name", "n2") == ""
@@ -86,6 +94,8 @@ def test_a_configuration_is_never_replaced() -> None:
     [
         (("--set", "zone=z"), "is no setting. Write it like node.zone=rack2"),
         (("--set", "node.zone="), "node.zone"),
+        (("--set", "node.name.first=a"), "name has no keys"),
+        (("--set", "node.data_dir=/dev/null/data"), "is not a folder"),
         (("--set", "node.colour=red"), "node.colour: is not a key"),
     ],
 )
@@ -98,3 +108,26 @@ def test_only_a_node_that_others_can_reach_invites_them() -> None:
     assert "--conf" in run_command("invite").stderr
     run_command("init", "--no-start", "--address", "127.0.0.1")
     assert "Other machines cannot reach 127.0.0.1:7001" in run_command("invite").stderr
+
+
+def test_a_cluster_without_a_secret_is_joined_without_one(answers) -> None:
+    answers["/peer/hello"] = 200, b'{"cluster_name": "demo", "api": "192.0.2.2:8001"}'
+    assert "needs the secret" in init("--join", "192.0.2.2:7001", "--set", "cluster.name=other")
+    assert init("--join", "192.0.2.2:7001") == ""
+    assert run_command("invite").stdout == "dynamo init --join 192.0.2.1:7001\n"
+    answers["/peer/hello"] = 401, b"{}"
+    assert "with its DYNAMO_ variables" in run_command("invite").stderr
+
+
+def test_a_former_secret_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without it, nobody could read the files that are encrypted."""
+    for conf, secret in (("a.yaml", SECRET), ("b.yaml", SECRET[::-1])):
+        monkeypatch.setenv("DYNAMO_CLUSTER_SECRET", secret)
+        assert init("--name", "n1", "--conf", conf) == ""
+    assert Path("data/n1/secrets/cluster.1").read_text() == f"{SECRET}\n"
+
+
+def test_names_stay_as_typed_and_a_file_with_a_secret_is_private() -> None:
+    assert init("--set", "node.zone=007", "--set", f"cluster.secret={SECRET}") == ""
+    assert load("node.yaml", host_name="host").node.zone == "007"
+    assert Path("node.yaml").stat().st_mode & 0o077 == 0

@@ -96,7 +96,7 @@ def test_the_doctor_checks_a_configuration(store: FakeStore) -> None:
     conf.write_text("listen: {api: 8001, cluster: '127.0.0.1:1'}")
     result = run_command("doctor", "--conf", "node.yaml", url=store.url)
     assert result.exit_code == 11
-    assert "bad   node.yaml: listen.api" in result.stdout
+    assert "bad   node.yaml, line 1: listen.api" in result.stdout
     conf.write_text(
         f"listen: {{api: '127.0.0.1:{port}', cluster: '127.0.0.1:1'}}\n"
         "node: {name: other}\ncluster: {seeds: ['127.0.0.1:2']}"

@@ -38,6 +38,8 @@ def read_place(text: str) -> Place:
 
     Without a slash, or with `/`, `./`, `../` or `~/` at its beginning, it is on this machine.
     """
+    if not text:
+        raise Failure("A name is empty. Is a variable of the shell not set?", WRONG_USE)
     if "/" not in text or text.startswith(("/", "./", "../", "~/")):
         return text
     return read_path(text)

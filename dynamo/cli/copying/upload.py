@@ -51,7 +51,7 @@ def upload_stream(
     client: NodeClient, stream: BinaryIO, place: StoredPath, count: Count
 ) -> NodeAnswer:
     """Store what comes from a stream, and return the node's answer."""
-    start = stream.read(KEPT_BYTES)
+    start = _read(stream, KEPT_BYTES)
     if len(start) < KEPT_BYTES:
         digest = hashlib.sha256(start).hexdigest()
         count(len(start))
@@ -67,7 +67,7 @@ def upload_stream(
             sent += len(block)
             count(sent)
             yield block
-            block = stream.read(BLOCK)
+            block = _read(stream, BLOCK)
 
     answer = client.ask("PUT", place.url, blocks=blocks)
     _compare(answer, seen.hexdigest())
@@ -137,15 +137,20 @@ def _blocks(file: BinaryIO, length: int, count: Count) -> Iterator[bytes]:
     file.seek(0)
     sent = 0
     while sent < length:
-        try:
-            block = file.read(min(BLOCK, length - sent))
-        except OSError as error:
-            raise Failure(f"The file cannot be read: {error.strerror}.") from None
+        block = _read(file, min(BLOCK, length - sent))
         if not block:
             raise _changed()
         sent += len(block)
         count(sent)
         yield block
+
+
+def _read(file: BinaryIO, most: int) -> bytes:
+    """Return the next bytes. An `OSError` would be taken for one of the connection."""
+    try:
+        return file.read(most)
+    except OSError as error:
+        raise Failure(f"The file cannot be read: {error.strerror}.") from None
 
 
 def _changed() -> Failure:

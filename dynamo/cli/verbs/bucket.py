@@ -10,7 +10,7 @@ import click
 from dynamo.cli.failure import Failure
 from dynamo.cli.node_client import quoted
 from dynamo.cli.places import STORED_PATH
-from dynamo.cli.quantities import SIZE
+from dynamo.cli.quantities import COUNT, SIZE
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import print_table
 from dynamo.cli.verb_names import GroupWithOtherNames
@@ -33,9 +33,6 @@ class Word(click.ParamType):  # type: ignore[type-arg]
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Any:
         return value if value in self.words else self.other.convert(value, param, ctx)
-
-
-COPIES = click.IntRange(min=1)
 
 
 def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
@@ -66,19 +63,19 @@ def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--w",
-            type=Word(COPIES, "quorum", DEFAULT),
+            type=Word(COUNT, "quorum", DEFAULT),
             metavar="COUNT",
             help="Copies that must be on disk before a write succeeds, or `quorum`, or `default`.",
         ),
         click.option(
             "--r",
-            type=Word(COPIES, "quorum", DEFAULT),
+            type=Word(COUNT, "quorum", DEFAULT),
             metavar="COUNT",
             help="Copies that must answer a read, or `quorum`, or `default`.",
         ),
         click.option(
             "--n",
-            type=Word(COPIES, DEFAULT),
+            type=Word(COUNT, DEFAULT),
             metavar="COUNT",
             help="Copies of each file. `default` stands for the cluster's setting.",
         ),
@@ -99,7 +96,7 @@ def command() -> None:
 def make(session: Session, name: str, **properties: Any) -> None:
     """Make a bucket."""
     client, path = session.client(), _path(name)
-    # A PUT would give a bucket that exists the default properties.
+    # A PUT would change a bucket that exists.
     if client.ask("GET", path, accept=(404,)).status != 404:
         raise Failure(
             f"There is a bucket {printable(name)} already. `dynamo bucket set` changes it."
@@ -118,6 +115,7 @@ def change(session: Session, name: str, **properties: Any) -> None:
     client, path, given = session.client(), _path(name), _given(properties)
     if not given:
         raise click.UsageError("Say what to change, such as --n 3.")
+    # Nodes of earlier releases give the default to each property that a request leaves out.
     now = client.ask("GET", path).json()
     kept = {key: now[key] for key in PROPERTIES if now.get(key) is not None}
     answer = client.ask("PUT", path, body=kept | given)
@@ -131,9 +129,9 @@ def change(session: Session, name: str, **properties: Any) -> None:
 def remove(session: Session, name: str, yes: bool) -> None:
     """Delete a bucket and all files in it."""
     client, path = session.client(), _path(name)
-    count = client.ask("GET", path).json().get("objects")
-    files = "all files" if count is None else f"its {plural(count, 'file')}"
-    confirm(f"Delete bucket {printable(name)} and {files}?", yes)
+    confirm(
+        f"Delete bucket {printable(name)} and {_contents(client.ask('GET', path).json())}?", yes
+    )
     # It was there a moment ago. So if it is gone now, an earlier try has deleted it.
     answer = client.ask("DELETE", path, accept=(404,))
     if answer.status != 404:
@@ -173,7 +171,19 @@ def print_buckets(session: Session) -> None:
         ("BUCKET", "FILES", "SIZE", "COPIES", "CONFLICTS", "MADE"), rows, right="FILES SIZE"
     )
     if not is_exact:
-        click.echo("~ about, because a node is away or still counts")
+        click.echo(
+            "~ about, because a node is away or still counts, or the bucket has many versions"
+        )
+
+
+def _contents(bucket: Any) -> str:
+    """Return what is deleted with a bucket."""
+    count = bucket.get("objects")
+    if count is None:
+        return "all files"
+    files = plural(count, "file")
+    files = f"its {files}" if bucket.get("exact", True) else f"all files (about {count:,})"
+    return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
 
 
 def _about(bucket: Any, text: str) -> str:

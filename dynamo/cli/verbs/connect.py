@@ -10,14 +10,13 @@ import click
 from dynamo.cli.failure import NOT_ALLOWED, Failure
 from dynamo.cli.node_client import NodeAnswer, NodeClient
 from dynamo.cli.node_list import node_url, short
-from dynamo.cli.s3_settings import KEY_ID, S3_CLIENTS, SECRET, settings_for
+from dynamo.cli.s3_settings import CA_VARIABLES, KEY_ID, S3_CLIENTS, SECRET, settings_for
 from dynamo.cli.session import Session, with_cluster
 
 TRUST = """\
-If the client does not trust the nodes' certificates, set these variables before you start it. It
-reads one of them. Write the whole path of the file that you gave to `dynamo login --ca`.
-    export AWS_CA_BUNDLE=/PATH/ca.pem SSL_CERT_FILE=/PATH/ca.pem REQUESTS_CA_BUNDLE=/PATH/ca.pem
-    export NODE_EXTRA_CA_CERTS=/PATH/ca.pem CURL_CA_BUNDLE=/PATH/ca.pem"""
+If the client does not trust the nodes' certificates, start it with this variable. Write the whole
+path of the file that you gave to `dynamo login --ca`. Set it for no other program: some stop then.
+    {variable}=/PATH/ca.pem"""
 
 
 @click.command()
@@ -46,7 +45,7 @@ def command(session: Session, client: str, s3: str | None) -> None:
     if "BUCKET" in settings:
         click.echo("Put the name of your bucket in the place of BUCKET.", err=True)
     if session.login.ca and url.startswith("https:"):
-        click.echo(TRUST, err=True)
+        click.echo(TRUST.format(variable=CA_VARIABLES[client]), err=True)
     if not secret:
         click.echo(
             f"Put your access key in the place of {KEY_ID} and {SECRET}. If the cluster has none, "

@@ -72,7 +72,11 @@ def make(
     # A second try could make a second key.
     answer = client.ask("POST", "/v1/keys", body=body, repeat=False)
     made = answer.json()
-    _allow(client, made["id"], wanted)
+    try:
+        _allow(client, made["id"], wanted)
+    except Failure as failure:
+        advice = f"The key is not usable. `dynamo key rm {made['id']}` removes it."
+        raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
     if session.as_json:
         session.print_answer(answer)
         return
@@ -122,8 +126,13 @@ def disallow(session: Session, key: str, place: str) -> None:
     """
     client, where = session.client(), read_path(place)
     query = {"prefix": where.key} if where.key else None
-    path = f"/v1/buckets/{quoted(where.bucket)}/keys/{quoted(_find(client, key)['id'])}"
-    client.ask("DELETE", path, query)
+    key_id = _find(client, key)["id"]
+    client.ask("DELETE", f"/v1/buckets/{quoted(where.bucket)}/keys/{quoted(key_id)}", query)
+    # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
+    left = [right for right in _find(client, key_id)["rights"] if right["bucket"] == where.bucket]
+    if left:
+        rights = ", ".join(_rights_as_text({"rights": left, "create_buckets": False}))
+        click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
 
 
 @command.command("rm")
@@ -183,7 +192,12 @@ def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
     """Yield the place and the name of each right that the user gave."""
     for right, places in rights.items():
         for text in places:
-            yield read_path(text), right
+            place = read_path(text)
+            if right == "owner" and place.key:
+                raise click.UsageError(
+                    f"An owner has the whole bucket. Write --owner {place.bucket}."
+                )
+            yield place, right
 
 
 def _allow(client: NodeClient, key_id: str, rights: Iterable[tuple[StoredPath, str]]) -> None:

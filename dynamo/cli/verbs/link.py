@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import click
 
+from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.places import STORED_PATH, is_file, read_file_path
 from dynamo.cli.quantities import DURATION
 from dynamo.cli.session import Session, with_cluster
 from dynamo.cli.words import moment
+
+LINK_S_MAX = 7 * 86400
+"""The limit of AWS signatures."""
 
 
 @click.command()
@@ -24,6 +28,12 @@ from dynamo.cli.words import moment
 @with_cluster
 def command(session: Session, place: str, seconds: int, upload: bool) -> None:
     """Print a link with which anybody can read one file."""
+    if seconds > LINK_S_MAX:
+        raise Failure(
+            "A link works for at most 7 days. Give --for 7d or less. For longer, make an access "
+            "key that may read this file: `dynamo key make --help` says how.",
+            WRONG_USE,
+        )
     file = read_file_path(place)
     wanted = {
         "bucket": file.bucket,

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 import click
 
 from dynamo.cli.failure import WRONG_USE, Failure
-from dynamo.cli.login import Login, login_file, read_ca, read_login, store_login
+from dynamo.cli.login import (
+    Login,
+    check_credential,
+    login_file,
+    read_ca,
+    read_login,
+    read_variable,
+    set_login_aside,
+    store_login,
+)
 from dynamo.cli.node_client import NodeClient
 from dynamo.cli.node_list import NodeList, node_url
 from dynamo.cli.session import Session
@@ -38,27 +46,25 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
         store_login(None)
         return
     node = node_url(url or session.node or stored.node or session.login.node)
+    before = stored
     if node != stored.node:
         stored = Login(node)
     authority = read_ca(ca) if ca else stored.ca
     given = Login(
         node,
-        os.environ.get("DYNAMO_KEY", ""),
-        os.environ.get("DYNAMO_ADMIN_TOKEN", ""),
+        read_variable("DYNAMO_KEY"),
+        read_variable("DYNAMO_ADMIN_TOKEN"),
         authority,
     )
     if not given.has_credentials:
-        text = _ask()
+        text = check_credential(_ask(), "The input")
         is_key = text.startswith(KEY_MARK) and "." in text
         given = given._replace(**{"key" if is_key else "admin_token": text})
     _check(session, given)
-    store_login(
-        stored._replace(
-            key=given.key or stored.key,
-            admin_token=given.admin_token or stored.admin_token,
-            ca=authority,
-        )
-    )
+    login = Login(node, given.key or stored.key, given.admin_token or stored.admin_token, authority)
+    if {before.key, before.admin_token} - {"", login.key, login.admin_token}:
+        click.echo(f"The former login for {before.node} is now in {set_login_aside()}.", err=True)
+    store_login(login)
     click.echo(f"Stored in {login_file()}. Each command now asks {node}.", err=True)
 
 

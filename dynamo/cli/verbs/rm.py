@@ -53,9 +53,11 @@ def command(session: Session, places: tuple[str, ...], deep: bool, yes: bool) ->
             if has_files(client, place.as_folder()):
                 raise _folder_refused(place)
             raise not_there(place)
+    # All questions come first, so that a "no" leaves everything as it was.
+    agreed = {place: _agree_on(client, place, yes) for place in folders if place.is_folder}
     for place in folders:
         if place.is_folder:
-            _remove_folder(session, client, place, yes)
+            _remove_folder(session, client, place, agreed[place])
         else:
             _remove(client, place)
 
@@ -68,13 +70,23 @@ def _folder_refused(place: StoredPath) -> Failure:
     return Failure(f"{place} is a folder. {advice}", WRONG_USE)
 
 
-def _remove_folder(session: Session, client: NodeClient, folder: StoredPath, yes: bool) -> None:
-    count = sum(1 for _ in islice(files_in(client, folder), COUNTED_MAX))
-    if not count and folder.key:
+def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[str, Any]] | None:
+    """Ask if the files of a folder are to be deleted. Return them, or None if they are very many.
+
+    Files that others store while the question waits are not among them.
+    """
+    files = list(islice(files_in(client, folder), COUNTED_MAX))
+    if not files and folder.key:
         raise not_there(folder)
-    more = "more than " if count == COUNTED_MAX else ""
-    if count:
-        confirm(f"Delete {more}{plural(count, 'file')} in {folder}?", yes)
+    more = "more than " if len(files) == COUNTED_MAX else ""
+    if files:
+        confirm(f"Delete {more}{plural(len(files), 'file')} in {folder}?", yes)
+    return None if more else files
+
+
+def _remove_folder(
+    session: Session, client: NodeClient, folder: StoredPath, files: list[dict[str, Any]] | None
+) -> None:
     lock, done = Lock(), 0
 
     def begin() -> Callable[[dict[str, Any]], None]:
@@ -90,8 +102,8 @@ def _remove_folder(session: Session, client: NodeClient, folder: StoredPath, yes
         return remove
 
     with Bar(session.timing) as bar:
-        bar.show(total=None if more else count)
-        work_on(files_in(client, folder), begin, FILES_AT_ONCE)
+        bar.show(total=None if files is None else len(files))
+        work_on(files_in(client, folder) if files is None else files, begin, FILES_AT_ONCE)
     click.echo(f"Deleted: {plural(done, 'file')}.", err=True)
 
 

@@ -9,6 +9,7 @@ import click
 from dynamo.cli.failure import NOT_ALLOWED, Failure
 from dynamo.cli.health import belongs, unfinished_work
 from dynamo.cli.node_client import NodeAnswer
+from dynamo.cli.quantities import SECONDS
 from dynamo.cli.session import Session, with_cluster
 from dynamo.cli.terminal import Bar
 from dynamo.cli.words import printable, span
@@ -22,7 +23,7 @@ NEWS_S = 10.0
 @click.command()
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0),
+    type=SECONDS,
     default=3600.0,
     show_default=True,
     metavar="SECONDS",

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from dynamo.cli.failure import NOT_THERE, Failure
+from dynamo.cli.failure import NOT_THERE, TRY_LATER, Failure
 from dynamo.cli.node_client import quoted
 from dynamo.cli.places import STORED_PATH, read_file_path
 from dynamo.cli.session import Session, with_cluster
@@ -30,6 +30,13 @@ def command(session: Session, file: str) -> None:
         session.print_answer(answer)
     if not any(replica["versions"] for replica in replicas):
         deleted = any(replica["context"] for replica in replicas)
+        silent = [replica["name"] for replica in replicas if replica.get("error")]
+        if silent and not deleted:
+            raise Failure(
+                f"No node that answers has {place}. It may be on {names(silent)}, which "
+                f"{'does' if len(silent) == 1 else 'do'} not answer.",
+                TRY_LATER,
+            )
         raise Failure(f"{place} was deleted." if deleted else f"There is no {place}.", NOT_THERE)
     if session.as_json:
         return

@@ -1,0 +1,91 @@
+"""The command in odd surroundings and with mistyped arguments: sentences, and no traceback."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dynamo.cli.login import Login, login_file, store_login
+from dynamo.cli.verbs import rm
+from tests.support.fake_store import Reply, run_command
+
+
+def run_process(store, *args, **env):
+    command = [sys.executable, "-m", "dynamo.cli", *args]
+    env = {**os.environ, "DYNAMO_NODE": store.url, **env}
+    return subprocess.run(command, env=env, capture_output=True, check=False)
+
+
+def test_a_terminal_without_a_character_gets_a_placeholder(store):
+    store.files["b"] = {"é😀": b"x"}
+    assert b"\xe9\\U0001f600\n" in run_process(store, "ls", "b", PYTHONIOENCODING="latin-1").stdout
+    assert b" - " in run_process(store, "status", PYTHONIOENCODING="latin-1").stdout
+
+
+def test_an_argument_that_is_no_text_is_named(store):
+    done = run_process(store, "ls", "b/\udcff")
+    assert (done.returncode, b"has bytes that are no text" in done.stderr) == (2, True)
+
+
+def test_an_answer_of_another_program_gives_no_traceback(store):
+    store.prepare("GET /v1/buckets", Reply(200, {"hello": "world"}))
+    done = run_process(store, "ls")
+    assert (done.returncode, done.stderr.count(b"\n")) == (1, 1)
+    assert b"Check that the address is that of a node" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("args", "says"),
+    [
+        ("link b/f --for 30d", "at most 7 days"),
+        ("key make k --expires 999999w", "more than a thousand years"),
+        ("key make k --owner b/folder", "Write --owner b."),
+        ("bucket make b --n two", "is no number of copies"),
+        ("ls --node a..b", "is not the address of a node"),
+    ],
+)
+def test_a_mistyped_argument_changes_nothing(store, args, says):
+    result = run_command(*args.split(), url=store.url)
+    assert (result.exit_code, says in result.stderr, store.requests()) == (2, True, [])
+
+
+def test_a_key_with_curly_quotes_is_refused_and_not_shown(store, monkeypatch):
+    monkeypatch.setenv("DYNAMO_KEY", "“DK1.hunter2”")
+    told = run_command("ls", url=store.url).stderr
+    assert told.startswith("DYNAMO_KEY has a character")
+    assert "hunter2" not in told
+
+
+def test_a_login_keeps_the_key_that_it_replaces(store, monkeypatch):
+    store_login(Login("http://127.0.0.1:1", "DK1.first"))
+    monkeypatch.setenv("DYNAMO_KEY", "DK2.second")
+    assert run_command("login", store.url).exit_code == 0
+    replaced = Path(f"{login_file()}.replaced")
+    assert json.loads(replaced.read_text())["key"] == "DK1.first"
+    run_command("login", "--forget")
+    assert list(replaced.parent.iterdir()) == []
+
+
+def test_rm_deletes_only_the_files_that_it_has_asked_about(store, monkeypatch):
+    files = store.files["b"] = {"old/a": b"x"}
+    monkeypatch.setattr(rm, "confirm", lambda *_: files.update({"old/new": b"x"}))
+    run_command("rm", "-r", "b/old/", url=store.url)
+    assert list(files) == ["old/new"]
+
+
+def test_rm_deletes_nothing_before_all_questions_are_answered(store):
+    files = store.files["b"] = {"file": b"x", "folder/a": b"x"}
+    assert run_command("rm", "-r", "b/file", "b/folder/", url=store.url).exit_code == 2
+    assert len(files) == 2
+
+
+def test_where_does_not_deny_a_file_whose_node_is_away(store):
+    away = {"name": "n3", "liveness": "dead", "versions": [], "context": {}, "error": "no answer"}
+    store.prepare("GET /v1/ring/b/f", Reply(200, {"preference": ["n3"], "replicas": [away]}))
+    result = run_command("where", "b/f", url=store.url)
+    assert (result.exit_code, "It may be on n3" in result.stderr) == (75, True)
