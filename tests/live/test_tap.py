@@ -37,7 +37,7 @@ def test_an_invalid_file_gives_one_line_of_error_and_status_1(
     (tmp_path / "bad.yaml").write_text(LISTEN + "cluster: {partitions: 1000}\n")
     done = twistd(*options, "dynamo", "--conf", "bad.yaml", cwd=tmp_path)
     assert done.stderr == (
-        "bad.yaml: cluster.partitions: 1000 is not a power of two; use e.g. 512 or 1024\n"
+        "bad.yaml, line 2: cluster.partitions: 1000 is not a power of two; use e.g. 512 or 1024\n"
     )
     assert (done.returncode, done.stdout) == (1, "")
     assert [path.name for path in tmp_path.iterdir()] == ["bad.yaml"]

@@ -161,4 +161,4 @@ class PartitionPull(PartitionSync):
             await self.context.keeper.records.merge(bucket_id, key, record, latest=latest)
         except MissingChunks as error:
             self.failed += 1
-            log.error("{key} could not be copied: {why}", key=repr(one[1][:80]), why=error)
+            log.warn("{key} could not be copied: {why}", key=repr(one[1][:80]), why=error)
