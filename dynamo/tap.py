@@ -29,7 +29,7 @@ from twisted.python.components import Componentized
 from dynamo import log
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.environment import locate
-from dynamo.config.machine_check import check_usable
+from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.errors import DynamoError
 from dynamo.long_turns import TurnWatch
 from dynamo.signals import heed_signals
@@ -137,6 +137,7 @@ def makeService(options: Options) -> IService:
     gc.set_threshold(20_000, 20, 50)
     path = options["conf"]
     try:
+        check_twistd_paths(getattr(options, "parent", None) or {})
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
         config = check_usable(config, path, os.environ)
         # The import creates the reactor, so it must come after twistd has read its option

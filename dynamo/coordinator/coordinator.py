@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import (
     AsyncIterator,
     Callable,
-    Iterable,
     Mapping,
+    Sequence,
 )
 from typing import Literal
 
@@ -42,6 +42,7 @@ from dynamo.coordinator.requests import (
 )
 from dynamo.coordinator.secrets.encryption import Encryption
 from dynamo.coordinator.uploads import BodyTransfer
+from dynamo.coordinator.versioning.file_counts import FileCounts
 from dynamo.coordinator.versioning.file_versions import FileVersions
 from dynamo.coordinator.versioning.version_writer import VersionWriter
 from dynamo.coordinator.writes import WriteCoordinator
@@ -100,6 +101,7 @@ class Coordinator:
     versions: FileVersions = attrs.field(init=False)
     version_writer: VersionWriter = attrs.field(init=False)
     closing: BucketClosing = attrs.field(init=False)
+    file_counts: FileCounts = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         writer, rng = self.writer, self.bodies.rng
@@ -107,6 +109,7 @@ class Coordinator:
             self.view, self.preferences, self.defaults, self.bodies, self.encryption
         )
         self.closing = BucketClosing(self.buckets, self.reader.clock, rng)
+        self.file_counts = FileCounts(self.list_versions, self.reader.clock)
         self.versions = FileVersions(self.lister, writer.hybrid, writer.wall_ms, rng)
         self.version_writer = VersionWriter(self.versions, writer, self._delete)
 
@@ -132,15 +135,18 @@ class Coordinator:
         name: str,
         properties: BucketProperties,
         *,
+        edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
     ) -> tuple[str, Bucket, bool]:
-        """Create a bucket, or change the properties of an existing one.
+        """Create a bucket, or change the properties of an existing one, by `edit` if it is given.
 
         The result also has a flag that is True for a new bucket.
         """
         self._require_joined()
-        made = await self.buckets.make(name, properties, change=True, attempt=attempt, left=left)
+        made = await self.buckets.make(
+            name, properties, change=True, edit=edit, attempt=attempt, left=left
+        )
         return made.coordinator, made.bucket, made.new
 
     async def change_documents(
@@ -223,12 +229,12 @@ class Coordinator:
             await self.view.catch_up()
         return sorted(self.buckets.buckets.by_id.values(), key=lambda bucket: bucket.name)
 
-    async def count_files(self, buckets: Iterable[Bucket]) -> Mapping[str, BucketTotal]:
+    async def count_files(self, buckets: Sequence[Bucket]) -> Mapping[str, BucketTotal]:
         """Return the number of files and their size for each of these buckets, by name.
 
         If no member answers, the result is empty.
         """
-        return await self.totals.of(buckets)
+        return await self.file_counts.correct(buckets, await self.totals.of(buckets))
 
     async def put(
         self,
@@ -516,6 +522,14 @@ class Coordinator:
         """
         found, terms = await self._resolve_request(bucket, RequestOptions(), "look-up")
         raw = key.encode()
+        if _keeps_versions(found, key):
+            try:
+                newest, _ = await self.versions.newest(found, terms, key)
+            except QuorumNotMet:
+                # Operators look for copies above all when nodes are away.
+                alone = self.terms(found, RequestOptions(r=1), "look-up")
+                newest, _ = await self.versions.newest(found, alone, key)
+            raw = record_key(key, NULL if newest is None else newest.id).encode()
         ring = self.view.ring
         preference = self.preferences.preference_list(found.bucket_id, raw, terms.n, terms.strict)
         asked = [*preference.owners, *(t.name for t in preference.targets if t.fallback_for)]

@@ -43,6 +43,9 @@ PREFIX_BYTES_MAX = 400
 """A right is stored under a name that contains its prefix. A row's key has at most 511 bytes."""
 
 _Moment = Annotated[datetime, msgspec.Meta(tz=True)]
+_LINK_SECONDS = msgspec.Meta(
+    ge=1, le=LINK_S_MAX, description=f"1 to {LINK_S_MAX}, because a link works at most 7 days"
+)
 
 
 class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
@@ -66,7 +69,7 @@ class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
     """The id of a sibling. None for the file as it is when the link is used."""
 
     method: str = "GET"
-    seconds: Annotated[int, msgspec.Meta(ge=1, le=LINK_S_MAX)] = 3600
+    seconds: Annotated[int, _LINK_SECONDS] = 3600
 
 
 class KeysApi:
