@@ -203,16 +203,18 @@ def change_json(
         m.name for m in (layout.members if layout.stage == "coming" else layout.second_members)
     }
     waits = [] if changing is None else changing.waits_for()
+    missing = [] if changing is None else changing.missing_members()
     return {
         "layout": layout.version,
         "stage": layout.stage,
         "joining": sorted(coming - going),
         "leaving": sorted(going - coming),
-        "waits_for": [*waits, *underway.waits_for],
+        "waits_for": waits if missing else [*waits, *underway.waits_for],
+        "missing": missing,
         "transfers": underway.transfers,
         "partitions_left": underway.partitions_left,
         "bytes": underway.bytes,
-        "seconds_left": underway.seconds_left,
+        "seconds_left": None if missing else underway.seconds_left,
     }
 
 

@@ -65,8 +65,8 @@ class DuplicateNodeCheck:
         stops = must_yield(mine, other)
         log.error(
             "Another process runs as {name} at {address}, on a copy of this data directory. "
-            "{which} process stops serving. Start it again with an empty data_dir and a name of "
-            "its own.",
+            "{which} process stops serving. Give it a node.name of its own, and set its "
+            "node.data_dir to a new folder. Keep the old folder.",
             name=mine.name,
             address=address,
             which="This" if stops else "That",

@@ -26,7 +26,7 @@ from twisted.internet.protocol import DatagramProtocol
 from twisted.internet.udp import Port
 from twisted.python.failure import Failure
 
-from dynamo.cluster.gossip_transport import Resolver
+from dynamo.cluster.gossip_transport import Resolver, without_mapping
 from dynamo.core.swim.effects import (
     Effect,
     ExchangeState,
@@ -36,6 +36,8 @@ from dynamo.core.swim.effects import (
     PersistIncarnation,
     PersistMembers,
     ProbeByStream,
+    Reminded,
+    ReminderEnded,
     SendDatagram,
 )
 from dynamo.core.swim.machine import SwimMachine
@@ -44,7 +46,7 @@ from dynamo.core.swim.messages import KINDS, State
 from dynamo.core.swim.probing import Outcome
 from dynamo.core.swim.state import NEVER
 from dynamo.log import FaultLog, make_logger
-from dynamo.wire.gossip_codec import BadDatagram, GossipCodec
+from dynamo.wire.gossip_codec import NUMBER_MAX, BadDatagram, GossipCodec
 
 PENDING_MAX = 1000
 """Number of effects that may wait for the disk. If there are more, those that may be lost are
@@ -59,6 +61,9 @@ PERSIST_AGAIN_S = 1.0
 STALLED_S = 1.0
 """Seconds for which this process must have stood still before the log warns of it. Any machine has
 shorter stops now and then."""
+
+MUTE_S = 0.3
+"""Seconds for which datagrams must have waited for the disk before this node counts as mute."""
 
 SO_MEMINFO = 55
 """An option of sockets on Linux that Python does not name. The last of its nine numbers counts the
@@ -87,6 +92,9 @@ class GossipHost(Protocol):
 
     def log_notice(self, effect: OperatorNotice) -> None:
         """Log an event that an operator should see."""
+
+    def reminded(self, effect: Reminded) -> None:
+        """Handle a member's word that this node has missed something."""
 
     def gossip_stopped(self, effect: GossipStopped) -> None:
         """Handle the end of the machine."""
@@ -127,6 +135,20 @@ class GossipProtocol(DatagramProtocol):
         self.is_flooded = False
         """True if more datagrams arrive than this node can read, so that some get lost."""
         self._was_losing = False
+        self._reminders: dict[int, Deferred[None]] = {}
+        """The reminders in progress, by number."""
+        self._reminders_begun = 0
+        self._persisting_since: float | None = None
+        """Time since which datagrams have waited for the disk. None if they do not."""
+
+    @property
+    def is_mute(self) -> bool:
+        """True if this node has sent no gossip for a while, because its disk fails or hangs.
+
+        It cannot refute a suspicion then, so the others may hold it dead.
+        """
+        since = self._persisting_since
+        return since is not None and self._clock.seconds() - since > MUTE_S
 
     @property
     def health_score(self) -> int:
@@ -139,6 +161,10 @@ class GossipProtocol(DatagramProtocol):
         return self._swim.counters
 
     # Events.
+
+    def startProtocol(self) -> None:
+        transport: Any = self.transport
+        self._resolver.own_ip = transport.getHost().host
 
     def join(self, seeds: list[str]) -> None:
         """Start the machine. The port must be open already."""
@@ -171,7 +197,7 @@ class GossipProtocol(DatagramProtocol):
         if self._stopped:
             return
         now = self._clock.seconds()
-        host, port = addr[0], addr[1]
+        host, port = without_mapping(addr[0]), addr[1]
         sender = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._obey(self._swim.receive(now, sender, message))
         self._note(message.origin, now)
@@ -194,6 +220,33 @@ class GossipProtocol(DatagramProtocol):
     def report_request(self, name: str, ok: bool) -> None:
         """Report whether a request of the store to a member was answered."""
         self._obey(self._swim.report_request(self._clock.seconds(), name, ok))
+
+    def remind(self, name: str) -> Deferred[None]:
+        """Tell a member that it has missed a change (`dynamo.core.swim.reminders`).
+
+        The result fires when the member has answered, or is suspected and has had its time.
+        """
+        self._reminders_begun += 1
+        number = self._reminders_begun % NUMBER_MAX + 1
+        ended = self._reminders[number] = Deferred()
+        # The machine is not woken while this node's own disk hangs.
+        ended.addTimeout(2 * self._swim.reminder_s, self._clock, lambda result, seconds: None)
+        ended.addBoth(self._forget_reminder, number)
+        self._obey(self._swim.remind(self._clock.seconds(), name, number))
+        return ended
+
+    def _forget_reminder(self, result: Any, number: int) -> Any:
+        del self._reminders[number]
+        return result
+
+    def complain(self, name: str) -> None:
+        """Tell a member that this node cannot reach its TCP port."""
+        self._obey(self._swim.complain(self._clock.seconds(), name))
+
+    def is_of_other_family(self, address: str) -> bool:
+        """Return True if no datagram can go to an address, because it has only IPv4 and the port of
+        this node only IPv6, or the other way round."""
+        return self._resolver.is_of_other_family(address)
 
     def update_description(self, **changes: Any) -> None:
         """Change what this node publishes about itself."""
@@ -231,6 +284,9 @@ class GossipProtocol(DatagramProtocol):
         if self._stopped:
             return
         for effect in effects:
+            if isinstance(effect, Reminded):
+                self._host.reminded(effect)  # It matters most while the disk fails.
+                continue
             kept = isinstance(effect, PersistIncarnation | MemberChanged | GossipStopped)
             if kept or len(self._pending) < PENDING_MAX:
                 self._pending.append(effect)
@@ -253,6 +309,8 @@ class GossipProtocol(DatagramProtocol):
                 self._send(effect)
             case PersistIncarnation():
                 self._persisting = True
+                if self._persisting_since is None:
+                    self._persisting_since = self._clock.seconds()
                 saved = self._host.save_incarnation(effect.incarnation)
                 saved.addCallbacks(
                     self._persisted,
@@ -276,6 +334,8 @@ class GossipProtocol(DatagramProtocol):
                 self._host.member_changed(effect)
             case OperatorNotice():
                 self._host.log_notice(effect)
+            case ReminderEnded() if effect.number in self._reminders:
+                self._reminders[effect.number].callback(None)
             case GossipStopped():
                 self._host.gossip_stopped(effect)
 
@@ -303,6 +363,7 @@ class GossipProtocol(DatagramProtocol):
 
     def _persisted(self, _: None, incarnation: int) -> None:
         self._persist_fault.succeeded()
+        self._persisting_since = None
         if self._swim.me.incarnation == incarnation:
             self._durable = self._swim.me
         self._go_on()

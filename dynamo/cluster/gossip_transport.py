@@ -9,7 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IResolutionReceiver
+from zope.interface import implementer
 
 from dynamo.core.swim.effects import ExchangeState
 from dynamo.core.swim.member import MemberRecord
@@ -83,16 +85,45 @@ LOOK_UPS_MAX = 64
 Where = tuple[str, int]
 
 
+MAPPED = "::ffff:"
+"""The prefix under which a socket for both families knows IPv4 addresses."""
+
+
+def without_mapping(ip: str) -> str:
+    """Return an IP address as it is written in the record of a member."""
+    return ip.removeprefix(MAPPED) if "." in ip else ip
+
+
+@implementer(IResolutionReceiver)
+@attrs.define(eq=False)
+class _Addresses:
+    """The receiver of one lookup. It calls `ended` with all IP addresses that were found."""
+
+    ended: Callable[[list[str]], None]
+    _found: list[str] = attrs.field(factory=list)
+
+    def resolutionBegan(self, resolutionInProgress: object) -> None:
+        """Do nothing, because a lookup is never cancelled."""
+
+    def addressResolved(self, address: Any) -> None:
+        self._found.append(address.host)
+
+    def resolutionComplete(self) -> None:
+        self.ended(self._found)
+
+
 class Resolver:
     """The lookup from "host:port" to an IP address and a port.
 
-    Numeric addresses are used as they are. The reactor looks up host names. A name in use is
-    looked up again every `KEPT_S` seconds, because it may have got another address. `clock` is the
-    reactor.
+    Numeric addresses are used as they are. The reactor looks up host names, in both families. A
+    name in use is looked up again every `KEPT_S` seconds, because it may have got another address.
+    `clock` is the reactor.
     """
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock
+        self.own_ip = "0.0.0.0"
+        """The IP address of the socket that sends the datagrams."""
         self._known: dict[str, Where] = {}
         """The last IP address and port found for each address."""
         self._fresh_until: dict[str, float] = {}
@@ -119,8 +150,22 @@ class Resolver:
         except ValueError:
             self._look_up(address, host, port)
             return self._known.get(address)
-        self._known[address] = (host, port)
+        self._known[address] = (self._choose([host]), port)
         return self._known[address]
+
+    def is_of_other_family(self, address: str) -> bool:
+        """Return True if an address is known, and the socket cannot send to its family."""
+        known = self._known.get(address)
+        return known is not None and (":" in known[0]) != (":" in self.own_ip)
+
+    def _choose(self, found: list[str]) -> str:
+        """Return the one of these IP addresses that datagrams go to.
+
+        IPv4 comes first if the socket has it, because a node that listens on a name does the same.
+        """
+        has_ipv4 = ":" not in self.own_ip or self.own_ip == "::"
+        ip = min(found, key=lambda each: (":" in each) == has_ipv4)
+        return MAPPED + ip if self.own_ip == "::" and ":" not in ip else ip
 
     def _look_up(self, address: str, host: str, port: int) -> None:
         now = self._clock.seconds()
@@ -129,14 +174,14 @@ class Resolver:
         self._fresh_until[address] = now + KEPT_S
         self._looking += 1
 
-        def found(ip: str) -> None:
-            self._known[address] = (ip, port)
-
-        def missing(_: object) -> None:
-            self._fresh_until[address] = self._clock.seconds() + AGAIN_S
-
-        def done(_: object) -> None:
+        def ended(found: list[str]) -> None:
             self._looking -= 1
+            if found:
+                self._known[address] = (self._choose(found), port)
+            else:
+                self._fresh_until[address] = self._clock.seconds() + AGAIN_S
 
-        looked_up = maybeDeferred(self._clock.resolve, host)
-        looked_up.addCallbacks(found, missing).addCallback(done)
+        try:
+            self._clock.nameResolver.resolveHostName(_Addresses(ended), host, port, None, "UDP")
+        except ValueError:  # The name cannot be encoded.
+            ended([])

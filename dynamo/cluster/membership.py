@@ -8,9 +8,9 @@ layout alone, on which the members agree (`dynamo.cluster.layout.service`). Thes
   interrupt it.
 - A new data directory gets an actor that no member has seen under the node's name. So the node
   waits for the answers of all live members first.
-- A member is healthy if gossip believes it alive and it has exchanged bucket states with this node
-  since it appeared. Also, no request to it may have failed in the last second. Other live members
-  are doubtful: they are asked, but a fallback is asked as well.
+- Each member has one standing, which says whether it may be used (`dynamo.core.swim.standing`).
+- A node that knows that it has missed a change of buckets or keys serves no client until it has
+  caught up (`dynamo.cluster.own_standing`).
 - A node that is only stopped announces this by gossip, so that nobody takes it for a failure. Its
   ownership does not change.
 """
@@ -29,9 +29,9 @@ from dynamo.cluster.actor_allocation import ActorAllocator
 from dynamo.cluster.gossip import GossipProtocol, MemberEvent, log_notice
 from dynamo.cluster.gossip_transport import TcpFallback
 from dynamo.cluster.layout.service import LayoutService
+from dynamo.cluster.own_standing import REFRESH_S, OwnStanding
 from dynamo.cluster.pause_detector import PauseDetector
-from dynamo.cluster.peer_health import PeerHealth
-from dynamo.cluster.peers import DOUBT_S, PeerState, PeerTable, member_status
+from dynamo.cluster.peers import SOON_S, PeerState, PeerTable, member_status
 from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.cluster.rollback_detection import RollbackDetector
 from dynamo.core.barriers import GracePeriods
@@ -47,11 +47,13 @@ from dynamo.core.swim.effects import (
     OperatorNotice,
     PersistMembers,
     ProbeByStream,
+    Reminded,
 )
 from dynamo.core.swim.machine import SwimMachine
 from dynamo.core.swim.member import Liveness, MemberRecord
 from dynamo.core.swim.messages import State
 from dynamo.core.swim.probing import Outcome
+from dynamo.core.swim.standing import Standing
 from dynamo.interfaces import Liveness as Word
 from dynamo.interfaces import MemberStatus, Peer, Replica
 from dynamo.log import make_logger
@@ -63,10 +65,6 @@ from dynamo.wire.node_info import NodeInfo
 
 EVENTS_KEPT = 100
 """Number of latest member events that `Membership.events` holds."""
-REFRESH_S = 1.0
-"""Longest time in seconds for which `refresh` waits for answers."""
-SOON_S = 0.001
-"""A shorter wait is no wait."""
 APPEARED = frozenset(("joined", "returned", "replaced"))
 """Events after which a member has to be asked again before it is relied on."""
 CATCH_UP_S = 5.0
@@ -91,6 +89,12 @@ class Membership:
     for good. `on_twin(address)` is called with an address where another process may run on a copy
     of this data directory. `tell(happening)` tells people that a member went away or came back.
     """
+
+    disk_trouble = ""
+    """The reason why this node's disk cannot store, or "" if it can. The self-check sets it."""
+
+    _is_reached = False
+    """True once a question has arrived at this node's TCP port."""
 
     _stop_announced: Deferred[None] | None = None
     """Fires when this process has announced its stop. None until it begins to."""
@@ -123,7 +127,7 @@ class Membership:
         self._clock, self._pauses, self._wall_clock = clock, pauses, wall_clock
         self._node_state, self._buckets, self._layout_store = node_state, buckets, layout_store
         self._about_me, self._remote = about_me, remote
-        self._swim, self._cluster, self.revision = swim, me.cluster_name, 0
+        self._swim, self._cluster = swim, me.cluster_name
         self._local: Replica | None = None
         self._watchers: list[Callable[[str, Word], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
@@ -144,7 +148,7 @@ class Membership:
             remote=remote, timeout=timeout, cluster=me.cluster_name, dropped=self.gossip.dropped
         )
         self.peers = self._make_peers(timeout)
-        self._health = PeerHealth(self.peers)
+        self.own = OwnStanding(me.name, self.peers, clock, timeout)
 
     def _make_peers(self, timeout: float) -> PeerTable:
         peers = PeerTable(
@@ -157,7 +161,10 @@ class Membership:
             changed=self._update_readiness,
             settled=self._tell_watchers,
             learn=self.layouts.learn,
+            complain=self.gossip.complain,
+            learnt=lambda name: self.own.learnt(name, self.layout),
         )
+        peers.use_layout(self.layout)
         self._pauses.watch(peers.ask_all_again)
         return peers
 
@@ -210,7 +217,13 @@ class Membership:
         return self.layouts.layout
 
     @property
+    def revision(self) -> int:
+        return self.peers.standings_changed
+
+    @property
     def joined(self) -> bool:
+        if self.own.reminded_at is not None and self.own.why_behind(self.layout):
+            return False
         is_ready = self._began and not self._trouble and self.layouts.is_current
         return is_ready and self.layout.version > 0
 
@@ -219,11 +232,15 @@ class Membership:
             return self._trouble
         if self.joined:
             return ""
+        if why := self.own.why_behind(self.layout):
+            return why
         if self._contended and not self._swim.joined:
             return self._contended
         if why := self._actors.fault.why:
             return f"{self.name} cannot store its own state, so it cannot join. {why}"
         if self._began and not self.layout.version:
+            if self.own.is_shut_out:
+                return f"TCP connections to {self._swim.me.address} fail, so {self.name} waits."
             absent = self.peers.absent_cluster()
             if absent:
                 verb = "belongs" if len(absent) == 1 else "belong"
@@ -235,14 +252,11 @@ class Membership:
         return self.peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
 
     def is_healthy(self, name: str) -> bool:
-        if name == self.name:
-            return True
         known = self.peers.by_name.get(name)
-        return known is not None and known.is_healthy(self._clock.seconds())
+        return name == self.name if known is None else known.standing is Standing.READY
 
     def is_doubtful(self, name: str) -> bool:
-        known = self.peers.by_name.get(name)
-        return known is not None and known.is_running and not self.is_healthy(name)
+        return self.peers.standing(name) in (Standing.GREETING, Standing.DOUBTED)
 
     def replica(self, name: str) -> Replica:
         if name == self.name:
@@ -252,20 +266,23 @@ class Membership:
         return known.replica if known is not None else self._dial(name, NOWHERE)
 
     def hint_holders(self) -> tuple[str, ...]:
-        return self._health.hint_holders()
+        return self.peers.hint_holders()
 
     def was_away(self) -> bool:
-        return self._pauses.since_pause() < CATCH_UP_S or bool(self.peers.unmet)
+        is_unsure = bool(self.peers.unmet) or self.gossip.is_mute
+        return self._pauses.since_pause() < CATCH_UP_S or is_unsure
 
     def may_be_asked_early(self) -> bool:
         return self.layouts.may_be_asked_early
 
     async def catch_up(self) -> None:
         began = self._clock.seconds()
+        if self.gossip.is_mute and not self.peers.unmet:
+            self.peers.ask_all_again()  # The others may hold this node dead, and tell it nothing.
         while self.peers.unmet and not self._stopped:
             # If the process stands still again, the members get their time anew.
             left = REFRESH_S - min(self._clock.seconds() - began, self._pauses.since_pause())
-            if left < SOON_S:  # Rounding may leave a little that no clock can measure.
+            if left < SOON_S:
                 return
             await self._ask(self.peers.unmet, left)
 
@@ -273,16 +290,19 @@ class Membership:
         known = self.peers.by_name.get(name)
         if known is None:
             return
-        if not ok:
-            now = self._clock.seconds()
-            relied_on, known.doubted_until = known.doubted_until <= now, now + DOUBT_S
-            # Only the first failure in a row changes anything. Later ones just prolong the doubt.
-            if relied_on:
-                self._update_health(known)
-                self._clock.callLater(DOUBT_S, self._doubt_over, known)
-                self.gossip.report_request(name, False)
-        elif known.member.liveness is Liveness.SUSPECT:
-            self.gossip.report_request(name, True)
+        if ok:
+            known.failing_since = None
+            if known.member.liveness is Liveness.SUSPECT:
+                self.gossip.report_request(name, True)
+            return
+        # Only the first failure in a row is news for gossip.
+        is_first = known.doubted_until <= self._clock.seconds()
+        self.peers.note_failure(known)
+        if is_first:
+            self.gossip.report_request(name, False)
+
+    def remind(self, name: str) -> Deferred[None]:
+        return self.gossip.remind(name)
 
     def watch_members(self, changed: Callable[[str, Word], None]) -> None:
         self._watchers.append(changed)
@@ -309,9 +329,15 @@ class Membership:
     async def _ask(self, names: Iterable[str], seconds: float) -> None:
         """Ask these members for their state if they are up, and wait so long for the answers."""
         known = [self.peers.by_name[name] for name in names]
-        asked = [self.peers.handshake(peer) for peer in known if peer.is_running]
+        asked = [self.peers.handshake(peer) for peer in known if peer.standing.is_asked]
         both = DeferredList(asked, consumeErrors=True)
         await both.addTimeout(seconds, self._clock, lambda result, seconds: None)
+
+    def note_reached(self) -> None:
+        """Note that another node has asked this one over TCP, so its port is open."""
+        if not self._is_reached:
+            self._is_reached = True
+            self.layouts.check_soon()
 
     def members_without_udp(self) -> frozenset[str]:
         """Return the members that answered last over TCP, but not over UDP."""
@@ -359,11 +385,10 @@ class Membership:
         if effect.event == "reaped":
             if member.has_left:
                 self.peers.forget(member.name)
-                self.revision += self._health.forget(member.name)
             return
         was = self.peers.by_name.get(member.name)
         before = was.member.liveness if was is not None else None
-        self._update_health(self.peers.update_member(member, appeared=effect.event in APPEARED))
+        self.peers.update_member(member, appeared=effect.event in APPEARED)
         self.layouts.layout_heard(member.name, member.layout)
         self.layouts.check_soon()
         self._tell_ring_watchers()
@@ -384,13 +409,16 @@ class Membership:
                 "node its own node.name."
             )
 
+    def reminded(self, effect: Reminded) -> None:
+        self.own.reminded(effect)
+
     def gossip_stopped(self, effect: GossipStopped) -> None:
         if effect.cause == "name_taken":
             where = f" at {effect.winner.address}" if effect.winner is not None else ""
             self._trouble = f"The name {self.name!r} belongs to another node{where}."
             log.critical(
-                "{why} This node serves no more requests. Stop it. It can join again with an empty "
-                "data_dir and another node.name.",
+                "{why} This node serves no more requests. Stop it. It can join again under another "
+                "node.name, with node.data_dir set to a new folder. Keep the old folder.",
                 why=self._trouble,
             )
         elif self._stop_announced is not None and not self._stop_announced.called:
@@ -409,40 +437,26 @@ class Membership:
             )
             return self._remote(name, NOWHERE)
 
-    def _update_health(self, known: PeerState | None) -> None:
-        """Update the health of one member, or of all if `known` is None."""
-        now = self._clock.seconds()
-        if known is None:
-            self.revision += self._health.update_all(self.layout, now)
-        else:
-            self.revision += self._health.update(known, now)
-
     def _after_exchange(self, remote: State) -> State:
         """Use a full exchange to look for bucket states that this node missed."""
         known = self.peers.by_name.get(remote.origin.name)
-        if known is not None and known.settled:
+        if known is not None and known.standing.is_greeted:
             self.peers.handshake(known)
         return remote
 
     def _tell_watchers(self, name: str) -> None:
         """Tell all watchers the liveness of a member."""
         known = self.peers.by_name.get(name)
-        for watcher in self._watchers if known is not None else ():
-            watcher(name, known.member.liveness.word)  # type: ignore[union-attr, arg-type]
-
-    def _doubt_over(self, known: PeerState) -> None:
-        left = known.doubted_until - self._clock.seconds()
-        if left > 0:
-            self._clock.callLater(left, self._doubt_over, known)
-        else:
-            self._update_health(known)
+        if known is not None:
+            is_cut = known.standing is Standing.UNREACHABLE
+            for watcher in self._watchers:
+                watcher(name, "dead" if is_cut else known.member.liveness.word)  # type: ignore[arg-type]
 
     def _update_readiness(self, peer: PeerState | None = None) -> None:
         """Bring this node closer to serving, after news about `peer`, or about any member if None.
 
         This may choose its actor or start a new actor epoch.
         """
-        self._update_health(peer)
         learnt = [peer] if peer is not None else self.peers.by_name.values()
         for hello in (hellos := [known.info for known in learnt if known.info is not None]):
             self._actors.note(hello.name, hello.actor)
@@ -464,12 +478,7 @@ class Membership:
                 self._began = True
                 if not began or not self.layout.version:
                     self.layouts.check_soon()
-        elif (
-            self._swim.joined
-            and not self._trouble
-            # A silent member may be the only one that knows an earlier actor of this node.
-            and self.peers.all_running(lambda known: known.info is not None and not known.problem)
-        ):
+        elif self._swim.joined and not self._trouble and self.peers.have_all_told():
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
             lost = self.layout.knows(self.name) and bool(self.copy_counts())
@@ -488,11 +497,28 @@ class Membership:
     def record(self, name: str) -> MemberRecord | None:
         return self.peers.record(name)
 
+    def hindrance(self, name: str) -> str:
+        if name != self.name:
+            known = self.peers.by_name.get(name)
+            return "" if known is None else known.hindrance
+        if self.own.is_shut_in:
+            return "its TCP connections to most other members fail"
+        return self.disk_trouble
+
+    def ask_again(self, name: str) -> None:
+        if self.peers.standing(name) is Standing.READY:
+            self.peers.handshake(self.peers.by_name[name])
+
+    def is_reached(self) -> bool:
+        return self._is_reached
+
     def may_take_part(self) -> bool:
         # A node with a layout belongs to a cluster, even if no other member has answered since its
         # start. An operator may remove those that are gone for good.
         belongs = self._swim.joined or self.layout.version > 0
-        return self._began and not self._trouble and belongs
+        # A node that nobody can reach founds and joins no ring, because it could keep no copies.
+        is_useless = not self.layout.knows(self.name) and self.own.is_shut_out
+        return self._began and not self._trouble and belongs and not is_useless
 
     def copy_counts(self) -> frozenset[int]:
         return self._buckets.copy_counts(self.ring.copies) if self._buckets.states else frozenset()
@@ -509,8 +535,7 @@ class Membership:
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         self.ring, self.second_ring = self.layouts.ring, self.layouts.second_ring
-        self._update_health(None)
-        self.revision += 1
+        self.peers.use_layout(self.layout)
         self._tell_ring_watchers()
         if out and not self._is_out:
             self._is_out = True
@@ -521,8 +546,8 @@ class Membership:
                 "when it was removed, they lack the files that had no other copy."
             )
             self._trouble = (
-                f"{self.name} is not in the ring any more, {why} To let it join again, start it "
-                "with an empty data_dir."
+                f"{self.name} is not in the ring any more, {why} To let it join again, set "
+                "node.data_dir to a new folder."
             )
             log.info("{why}", why=self._trouble)
             self._on_left()

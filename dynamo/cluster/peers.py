@@ -1,10 +1,12 @@
-"""The knowledge of this node about each other member, and the handshake with a member that
-appears.
+"""The knowledge of this node about each other member, and the handshake with a member.
 
 Gossip only tells that a member is up. Before the store relies on the member, both must know the
-same bucket states. This node must also know whether the member keeps hints for it. So when a
-member appears or comes back, this node asks it once over peer HTTP and exchanges bucket states
-with it. Only then is the member healthy.
+same bucket states. This node must also know whether the member keeps hints for it. So it asks the
+member over peer HTTP and exchanges bucket states with it. It does so when the member appears, after
+a request to it has failed, and when this node may have missed something.
+
+The outcome is the member's standing (`dynamo.core.swim.standing`). News about a member changes only
+what follows from that member, because in a large cluster there can be news of all at once.
 """
 
 from __future__ import annotations
@@ -13,26 +15,35 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from dynamo.cluster.bucket_exchange import fetch_buckets, send_buckets
 from dynamo.cluster.protocol_versions import ProtocolVersions
-from dynamo.core.layout.layout import Layout
+from dynamo.core.layout.layout import NONE, Layout
+from dynamo.core.phrases import spoken_names
 from dynamo.core.ring.ring import RingMember
 from dynamo.core.swim.member import Liveness, MemberRecord, Role
-from dynamo.core.versions.bucket import first_page
+from dynamo.core.swim.standing import Sign, Standing
 from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
 from dynamo.interfaces import MemberStatus, Peer
 from dynamo.log import make_logger
 from dynamo.storage.state.node_state import BucketTable
-from dynamo.wire import peer_messages
 from dynamo.wire.node_info import NodeInfo
 
 RETRY_S = 0.5
 """Seconds until a failed handshake is tried again."""
 REASK_S = 0.25
 """Seconds until a member is asked again that keeps hints for this node or has no actor yet."""
+SOON_S = 0.001
+"""A shorter wait is no wait. Rounding may leave a little that no clock can measure."""
 DOUBT_S = 1.0
-"""Seconds for which a member is not relied on after a request to it failed."""
+"""Least time in seconds for which a member is not relied on after a request to it failed."""
+UNREACHABLE_AFTER = 3
+"""A member is unreachable when it has been silent over TCP for so many times the limit of one
+question."""
+TROUBLE_S = 5.0
+"""Seconds until a member is asked again that is hindered, or whose bucket states the disk of this
+node has refused."""
 AT_ONCE = 64
 """Number of handshakes that may run at the same time. Each one takes a connection, and a node that
 starts in a large cluster has to ask very many members."""
@@ -49,8 +60,12 @@ class PeerState:
     replica: Peer
     info: NodeInfo | None = None
     """The last answer of the member about itself, or None."""
-    settled: bool = False
-    """True if bucket states were exchanged since the member appeared."""
+    standing: Standing = Standing.AWAY
+    """Whether this node may use the member. Only `PeerTable` changes it."""
+    failing_since: float | None = None
+    """Time since which the member has answered nothing over TCP, or None."""
+    failure: str = ""
+    """The reason why the last handshake failed, or "" if it did not."""
     asked: bool = False
     """True if a handshake was tried since the member appeared, and since this node may last have
     missed something. It may have failed."""
@@ -58,6 +73,8 @@ class PeerState:
     """True if the member got the last question but did not answer."""
     asking: Deferred[None] | None = None
     """Fires when the running handshake ends. None if there is none."""
+    timer: IDelayedCall | None = None
+    """Begins the next handshake."""
     appeared: int = 0
     """Number of times that the member has appeared or come back."""
     missed: int = 0
@@ -80,10 +97,12 @@ class PeerState:
         """True if gossip believes the member to be up."""
         return self.member.is_running
 
-    def is_healthy(self, now: float) -> bool:
-        """Return True if the store may rely on the member."""
-        alive = self.member.liveness is Liveness.ALIVE
-        return self.settled and alive and self.doubted_until <= now
+    @property
+    def hindrance(self) -> str:
+        """The reason why a member that is up cannot follow a change of the ring, or ""."""
+        if self.standing is Standing.UNREACHABLE:
+            return f"TCP connections to its port {self.member.address} fail"
+        return self.info.moved.hindrance if self.info is not None and self.is_running else ""
 
     def clock_ahead(self, wall: float, now: float) -> float:
         """Return the least number of seconds by which the member's clock is ahead, negative if
@@ -108,7 +127,8 @@ class PeerTable:
     """The other members by name, with the handshakes between them and this node.
 
     `about_me()` returns this node's `NodeInfo`. `timeout` is the limit for one question, in
-    seconds.
+    seconds. `complain(name)` tells a member that its TCP port does not answer. `learnt(name)` is
+    called when this node knows all that a member knew when `ask_all_again` was last called.
     """
 
     def __init__(
@@ -123,7 +143,10 @@ class PeerTable:
         changed: Callable[[PeerState | None], None],
         settled: Callable[[str], None],
         learn: Callable[[Peer, NodeInfo], Awaitable[None]],
+        complain: Callable[[str], None] = lambda name: None,
+        learnt: Callable[[str], None] = lambda name: None,
     ) -> None:
+        self._complain, self._learnt = complain, learnt
         self._learn = learn
         """Called with a peer and its `NodeInfo`. Takes over the peer's layout if that is later."""
         self._mine, self._protocol = about_me(), protocol
@@ -135,12 +158,20 @@ class PeerTable:
         self._changed = changed
         """Called when a member has changed, or with None when any of them may have."""
         self._settled = settled
-        """Called with the name of a member that appeared and may now be relied on."""
+        """Called with the name of a member that has become ready after a greeting, or
+        unreachable."""
         self._stopped = False
         self._turns = DeferredSemaphore(AT_ONCE)
         self.by_name: dict[str, PeerState] = {}
         self.revision = 0
         """Number of times that there was news about any member."""
+        self.standings_changed = 0
+        """Number of times that a standing or the layout has changed."""
+        self._layout = NONE
+        self._holders: set[str] = set()
+        """Names of the members that hold hints for this node, or may hold some."""
+        self._sorted_holders: tuple[str, ...] | None = ()
+        """The same names, sorted. None if they have changed since they were last asked for."""
         self.unmet: set[str] = set()
         """Names of the members that are up, and that this node has not tried to ask since they
         appeared or it was away. They may know newer states of buckets and keys."""
@@ -161,16 +192,69 @@ class PeerTable:
         known.member = member
         self._protocol.note_record(member)
         self._revise(known)
-        if appeared:
-            known.appeared += 1
-            known.settled = False
-            known.doubted_until = 0.0
-            self.unmet.add(member.name)
         if not member.is_running:
             self.unmet.discard(member.name)
-        if member.is_running and (not known.settled or known.lacks_actor):
+            self._apply(known, Sign.WENT)
+            return known
+        if appeared or known.standing is Standing.AWAY:
+            known.appeared += 1
+            known.doubted_until, known.failing_since = 0.0, None
+            self.unmet.add(member.name)
+            self._apply(known, Sign.APPEARED)
+        if member.liveness is Liveness.SUSPECT:
+            self._apply(known, Sign.FAILED)
+        self._note_hints(known)
+        if known.standing is not Standing.READY or known.lacks_actor:
             self.handshake(known)
         return known
+
+    def standing(self, name: str) -> Standing:
+        """Return whether this node may use another member."""
+        known = self.by_name.get(name)
+        return Standing.AWAY if known is None else known.standing
+
+    def note_failure(self, known: PeerState) -> None:
+        """Rely on a member no longer, because a request to it has failed."""
+        known.doubted_until = self._clock.seconds() + DOUBT_S
+        if known.standing is Standing.READY:
+            self._apply(known, Sign.FAILED)
+            self._ask_later(known, DOUBT_S)
+
+    def use_layout(self, layout: Layout) -> None:
+        """Take over a new layout, by which other members may hold hints for this node."""
+        self._layout = layout
+        self.standings_changed += 1
+        for known in self.by_name.values():
+            self._note_hints(known)
+
+    def hint_holders(self) -> tuple[str, ...]:
+        """Return the sorted names of the members that hold hints for this node, or may hold
+        some."""
+        if self._sorted_holders is None:
+            self._sorted_holders = tuple(sorted(self._holders))
+        return self._sorted_holders
+
+    def _apply(self, known: PeerState, *signs: Sign) -> None:
+        """Change the standing of a member by these signs."""
+        before = known.standing
+        for each in signs:
+            known.standing = known.standing.after(each)
+        self._note_hints(known)
+        if known.standing is before:
+            return
+        self.standings_changed += 1
+        if Standing.UNREACHABLE in (before, known.standing):
+            self._revise(known)
+        # A member that stops still answers what it has received.
+        if before.is_asked and not known.standing.is_asked and not _stops(known):
+            self._clock.callLater(0, known.replica.give_up)
+
+    def _note_hints(self, known: PeerState) -> None:
+        name = known.member.name
+        # At a new address the member has another `PeerState`.
+        if self.by_name.get(name) is known and self._holds_hints(known) != (name in self._holders):
+            self._holders ^= {name}
+            self._sorted_holders = None
 
     def expect_hints_from_all(self) -> None:
         """Ask every member again whether it keeps hints for this node.
@@ -180,6 +264,7 @@ class PeerTable:
         """
         for known in self.by_name.values():
             known.asked = False
+            self._note_hints(known)
         self.ask_all_again()
         self._changed(None)
 
@@ -190,7 +275,7 @@ class PeerTable:
         """
         for known in self.by_name.values():
             known.missed += 1
-            if known.is_running:
+            if known.standing.is_asked:
                 self.unmet.add(known.member.name)
                 self.handshake(known)
 
@@ -199,7 +284,10 @@ class PeerTable:
         self.by_name.pop(name, None)
         self._protocol.forget(name)
         self.unmet.discard(name)
+        self._holders.discard(name)
+        self._sorted_holders = None
         self.revision += 1
+        self.standings_changed += 1
 
     def record(self, name: str) -> MemberRecord | None:
         """Return the member's record, as gossip knows it, or None."""
@@ -209,6 +297,27 @@ class PeerTable:
     def all_running(self, holds: Callable[[PeerState], bool]) -> bool:
         """Return True if `holds` is true for every member that is up."""
         return all(holds(known) for known in self.by_name.values() if known.is_running)
+
+    def have_all_told(self) -> bool:
+        """Return True if this new node has heard enough members to choose its actor.
+
+        A silent member may be the only one that knows an earlier actor of this node. But one that
+        stays unreachable counts as away, provided that at least as many have told what they know.
+        """
+        running = [known for known in self.by_name.values() if known.is_running]
+        asked = [known for known in running if known.standing.is_asked]
+        if any(known.info is None or known.problem for known in asked):
+            return False
+        if 2 * len(asked) < len(running):
+            return False
+        best = max((known.info.layout for known in asked if known.info), default=-1)
+        return all(
+            best >= min(known.member.layout, 1) for known in running if not known.standing.is_asked
+        )
+
+    def unreachable(self) -> list[PeerState]:
+        """Return the members that are up, and whose TCP port does not answer."""
+        return [k for k in self.by_name.values() if k.standing is Standing.UNREACHABLE]
 
     def suspected(self) -> list[str]:
         """Return the names of the members that are suspect now."""
@@ -225,6 +334,8 @@ class PeerTable:
             problem = next(problems, "")
         if problem:
             return f"A member {problem}."
+        if closed := [known.member.address for known in self.unreachable()]:
+            return f"TCP connections to {spoken_names(closed)} fail, although gossip passes."
         if not joined and not self.by_name:
             return "No seed has answered yet, and this node knows no other members."
         return "Asking the other members for the layout, the buckets and the access keys."
@@ -259,7 +370,7 @@ class PeerTable:
         found = [me]
         for known in self.by_name.values():
             member, said = known.member, known.info
-            if not known.is_running:
+            if not known.standing.is_asked:
                 continue
             if said is None or not said.actor or known.problem or said.layout:
                 return []
@@ -269,11 +380,11 @@ class PeerTable:
         return found
 
     def absent_cluster(self) -> list[str]:
-        """Return the names of the members that have a layout and are down."""
+        """Return the names of the members that have a layout and are down or unreachable."""
         return [
             name
             for name, known in self.by_name.items()
-            if known.member.layout and not known.is_running
+            if known.member.layout and not known.standing.is_asked
         ]
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
@@ -286,11 +397,13 @@ class PeerTable:
         """
         return {
             RingMember(member.name, member.zone, member.weight): (
-                not known.lacks_actor and member.layout == layout.version
+                known.standing.is_greeted
+                and not known.lacks_actor
+                and member.layout == layout.version
             )
             for known in self.by_name.values()
-            if (member := known.member).is_running
-            and member.role is Role.JOINING
+            if known.standing.is_asked
+            and (member := known.member).role is Role.JOINING
             and not known.problem
             and not layout.knows(member.name)
         }
@@ -319,25 +432,28 @@ class PeerTable:
             if known.revision > after:
                 name = known.member.name
                 since = round(now - heard[name], 3) if name in heard else None
-                found.append(member_status(known.member, known.info, since, layout))
+                member = known.member
+                if known.standing is Standing.UNREACHABLE:  # To people it "does not answer".
+                    member = member.with_liveness(Liveness.SUSPECT)
+                found.append(member_status(member, known.info, since, layout))
         return found
 
     def infos(self) -> list[NodeInfo]:
         """Return the last answers of the other members about themselves."""
         return [known.info for known in self.by_name.values() if known.info is not None]
 
-    def holds_hints(self, known: PeerState, layout: Layout) -> bool:
+    def _holds_hints(self, known: PeerState) -> bool:
         """Return True if a member holds hints for this node, or may hold some because it was not
         asked yet.
 
-        A member that is down is left out, because nobody can wait for it. A member without a part
-        in the ring holds no hints.
+        A member that is down or unreachable is left out, because nobody can wait for it. A member
+        without a part in the ring holds no hints.
         """
         return (
-            known.is_running
-            and layout.knows(known.member.name)
+            known.standing.is_asked
+            and self._layout.knows(known.member.name)
             and (
-                (not known.settled and known.member.role is not Role.JOINING)
+                (not known.standing.is_greeted and known.member.role is not Role.JOINING)
                 or not known.asked
                 or bool(known.info is not None and known.info.hints.get(self._me, 0))
             )
@@ -369,43 +485,92 @@ class PeerTable:
         return Deferred.fromCoroutine(self._shake_hands(known))
 
     async def _shake_hands(self, known: PeerState) -> None:
-        again, news, appeared, missed = None, False, known.appeared, known.missed
-        began = self._clock.seconds()
+        name, appeared, missed = known.member.name, known.appeared, known.missed
+        again, before = None, known.standing
         try:
-            hello = await known.replica.hello(self._timeout, asker=self._me)
-            known.told_time = (began, self._clock.seconds())
-            known.speaks, known.problem = hello.versions, self._problem(known, hello)
-            if known.problem:
-                raise PeerBroke(known.member.name, known.problem)
+            hello = await self._hello(known)
             await self._learn(known.replica, hello)
             await self._protocol.note_hello(known.member, hello)
-            if hello.buckets != self._buckets.digest():
-                await self._exchange_buckets(known.replica)
-            known.info, known.silent = hello, False
+            differs = hello.buckets != self._buckets.digest()
+            is_stored = not differs or await fetch_buckets(
+                known.replica, self._buckets, self._clock
+            )
+            if known.missed == missed:
+                self._learnt(name)
+            if differs:
+                await send_buckets(known.replica, self._buckets)
+            known.info, known.silent, known.failure = hello, False, ""
             self._revise(known)
-            if known.appeared == appeared:
-                news, known.settled = not known.settled, True
-                again = REASK_S if hello.hints.get(self._me, 0) or known.lacks_actor else None
-            else:
+            if known.appeared != appeared:
                 again = 0.0  # The member came back during the handshake: repeat it.
+            else:
+                before = known.standing
+                again = self._greeted(known, hello, is_stored=is_stored)
         except DynamoError as error:
-            log.debug("The handshake with {name} failed: {why}", name=known.member.name, why=error)
-            known.silent = isinstance(error, PeerUnreachable) and error.sent
+            log.debug("The handshake with {name} failed: {why}", name=name, why=error)
+            known.silent, known.failure = (
+                isinstance(error, PeerUnreachable) and error.sent,
+                str(error),
+            )
             again = RETRY_S if known.is_running else None
         finally:
             known.asking = None
             # If this node was away meanwhile, the member may have stored hints after its answer.
             known.asked = known.missed == missed
             # At a new address the member has to be asked anew, by another conversation.
-            is_same = self.by_name.get(known.member.name) is known
-            if is_same and known.asked and known.appeared == appeared:
-                self.unmet.discard(known.member.name)
+            is_current = known.asked and known.appeared == appeared
+            if self.by_name.get(name) is known and (is_current or not known.standing.is_asked):
+                self.unmet.discard(name)
             again = again if known.asked or not known.is_running else 0.0
+            self._note_hints(known)
         self._changed(known)
-        if news:
-            self._settled(known.member.name)
-        if again is not None and not self._stopped:
-            self._clock.callLater(again, self._again, known)
+        if known.standing is not before and (
+            known.standing is Standing.UNREACHABLE
+            or (known.standing.is_greeted and not before.is_greeted)
+        ):
+            self._settled(name)
+        if again is not None:
+            self._ask_later(known, again)
+
+    async def _hello(self, known: PeerState) -> NodeInfo:
+        """Return what a member says about itself. Raise `PeerBroke` if it does not belong here."""
+        began, appeared = self._clock.seconds(), known.appeared
+        try:
+            hello = await known.replica.hello(self._timeout, asker=self._me)
+        except PeerUnreachable:
+            if known.appeared == appeared and known.is_running:
+                self._note_silence(known)
+            raise
+        known.told_time, known.failing_since = (began, self._clock.seconds()), None
+        self._apply(known, Sign.ANSWERED)
+        known.speaks, known.problem = hello.versions, self._problem(known, hello)
+        if known.problem:
+            raise PeerBroke(known.member.name, known.problem)
+        return hello
+
+    def _note_silence(self, known: PeerState) -> None:
+        """Note that a member did not answer the question of a handshake."""
+        now = self._clock.seconds()
+        if known.failing_since is None:
+            known.failing_since = now
+        self._apply(known, Sign.FAILED)
+        if known.member.liveness is not Liveness.ALIVE:
+            return  # The process may be gone, which is for gossip to decide.
+        if now - known.failing_since >= UNREACHABLE_AFTER * self._timeout:
+            self._apply(known, Sign.STAYED_SILENT)
+        if not known.standing.is_greeted:
+            self._complain(known.member.name)
+
+    def _greeted(self, known: PeerState, hello: NodeInfo, *, is_stored: bool) -> float | None:
+        """Note that a handshake has succeeded. Return the seconds until the next one, or None."""
+        doubt_s = known.doubted_until - self._clock.seconds()
+        is_clear = doubt_s <= 0 and known.member.liveness is Liveness.ALIVE
+        self._apply(known, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
+        if hello.hints.get(self._me, 0) or known.lacks_actor:
+            return REASK_S
+        if doubt_s > 0:
+            return max(doubt_s, SOON_S)
+        return None if is_stored and not hello.moved.hindrance else TROUBLE_S
 
     def _problem(self, known: PeerState, hello: NodeInfo) -> str:
         mine = self._mine
@@ -420,31 +585,22 @@ class PeerTable:
             )
         return self._protocol.why_unlike(hello, mine.version)
 
+    def _ask_later(self, known: PeerState, seconds: float) -> None:
+        """Have a handshake begin within so many seconds. A member has one such timer at most."""
+        timer = known.timer
+        if timer is not None and timer.active():
+            if timer.getTime() > self._clock.seconds() + seconds:
+                timer.reset(seconds)
+        elif not self._stopped:
+            known.timer = self._clock.callLater(seconds, self._again, known)
+
     def _again(self, known: PeerState) -> None:
-        here = self.by_name.get(known.member.name) is known
-        if here and known.member.liveness <= Liveness.SUSPECT:
+        if self.by_name.get(known.member.name) is known and known.is_running:
             self.handshake(known)
 
-    async def _exchange_buckets(self, replica: Peer) -> None:
-        """Make both nodes know every bucket state that either of them knows."""
-        after, done = "", False
-        while not done:
-            reply = await replica.call(peer_messages.BucketList(after))
-            if not isinstance(reply, peer_messages.BucketsReply):
-                raise PeerBroke(
-                    replica.name, "gave an unexpected answer when asked for its buckets and keys"
-                )
-            if reply.buckets:
-                if reply.buckets[-1].name <= after:
-                    raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
-                await self._buckets.merge(reply.buckets)
-                after = reply.buckets[-1].name
-            done = reply.done or not reply.buckets
-        ours = [self._buckets.states[name] for name in sorted(self._buckets.states)]
-        while ours:
-            page = first_page(ours)
-            await replica.call(peer_messages.BucketMerge(page))
-            del ours[: len(page)]
+
+def _stops(known: PeerState) -> bool:
+    return known.member.liveness is Liveness.LEFT
 
 
 def nearest_to_zero(least: float, most: float) -> float:

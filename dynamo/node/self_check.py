@@ -22,6 +22,7 @@ from dynamo.cluster.peers import PeerState
 from dynamo.coordinator.requests import Defaults
 from dynamo.core.events.happenings import Tell, problem_began, problem_ended
 from dynamo.core.layout.data_requirements import TransferReport
+from dynamo.core.problems.disk_rules import disk_problems
 from dynamo.core.problems.rules import find_problems
 from dynamo.core.problems.snapshot import (
     WORSE_FORMS,
@@ -32,6 +33,7 @@ from dynamo.core.problems.snapshot import (
     Problem,
     Snapshot,
 )
+from dynamo.core.swim.standing import Standing
 from dynamo.interfaces import RingChangeStatus
 from dynamo.log import write_error
 from dynamo.node.background_tasks import BackgroundTasks
@@ -48,6 +50,9 @@ HANGS_S = 10.0
 
 WAITS_S = 60.0
 """Seconds for which a ring change or the removal of tombstones must wait before it is reported."""
+
+UNREACHED_S = 2.5
+"""Seconds for which a member must have complained about this node's port before it is reported."""
 
 DAY_S = 86400.0
 
@@ -144,6 +149,7 @@ class SelfCheck:
         reap, listen = self.background.tombstone_collector, config.listen
         open_at = "" if listen.cluster.is_loopback else str(listen.cluster)
         tombstones_wait = self._lasting("tombstones", reap.waits_for)
+        copy_counts = self.view.copy_counts()
         return attrs.evolve(
             look_at_members(self.view, self.defaults),
             api=str(self.identity.config.advertise.api),
@@ -152,6 +158,11 @@ class SelfCheck:
             disk=self._disk_state(),
             paused=tuple(n for n in runner.names if runner.status(n).state == "paused"),
             change_waits=tuple(self._change_waits()),
+            change_needs=tuple(self.view.layouts.missing_members()),
+            address=str(config.advertise.cluster),
+            unreached_by=tuple(self.view.own.complainers(UNREACHED_S)),
+            copies_least=min(copy_counts, default=0),
+            copies_most=max(copy_counts, default=0),
             tombstones=reap.pending() if tombstones_wait else 0,
             tombstones_wait=tombstones_wait,
             log_fault=write_error(),
@@ -175,6 +186,9 @@ class SelfCheck:
             self._asked_disk = self.clock.seconds()
             self.disk.check().addCallback(self._disk_answered)
         problems = {(problem.code, problem.about): problem for problem, _ in self.problems()}
+        disk = Snapshot(name=self.view.name, disk=self._disk_state())
+        is_failing = any(problem.stops for problem in disk_problems(disk))
+        self.view.disk_trouble = "its disk is full or fails" if is_failing else ""
         # Less serious problems are logged only if the next check still finds them.
         lasting = self.clock.seconds() - LOOK_S
         found = {
@@ -242,7 +256,17 @@ class SelfCheck:
                 died_s=now - died[name] if name in died else None,
                 undelivered=self._undelivered(name, known, now),
                 udp_blocked=self._is_udp_blocked(known, blocked),
+                address=known.member.address,
+                tcp_blocked=self._is_tcp_blocked(known),
+                is_of_other_family=self.view.gossip.is_of_other_family(known.member.address),
+                is_removed=name in layout.removed,
             )
+
+    def _is_tcp_blocked(self, known: PeerState) -> bool:
+        """Return True if a member is unreachable, and has sent gossip since it fell silent."""
+        if known.standing is not Standing.UNREACHABLE or known.failing_since is None:
+            return False
+        return self.view.gossip.heard.get(known.member.name, 0.0) > known.failing_since
 
     def _is_udp_blocked(self, known: PeerState, blocked: Container[str]) -> bool:
         """Return True if a member has long answered over TCP only, and neither side is flooded."""
@@ -292,8 +316,10 @@ class SelfCheck:
         if self.view.layout.stage == "steady":
             self._waits.pop("change", None)
             return ()
-        why = " ".join(dict.fromkeys((*self.view.layouts.waits_for(), *self.underway().waits_for)))
-        return filter(None, (self._lasting("change", why),))
+        layouts = self.view.layouts
+        is_blocked, whys = bool(layouts.missing_members()), layouts.waits_for()
+        why = " ".join(dict.fromkeys(whys if is_blocked else (*whys, *self.underway().waits_for)))
+        return filter(None, (self._lasting("change", why, LOOK_S if is_blocked else WAITS_S),))
 
     def _lasting(self, what: str, why: str, seconds: float = WAITS_S) -> str:
         """Return the reason why `what` waits, or "" until it has waited for so many seconds."""

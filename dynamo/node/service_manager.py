@@ -1,7 +1,8 @@
 """Reports to the service manager that started the node, such as systemd.
 
-`systemctl restart` then returns when the node serves clients again, and `systemctl status` says
-what it waits for. The protocol is that of sd_notify(3). The packages for it on PyPI are not
+`systemctl restart` then returns when the node's ports are open. It does not wait for other nodes,
+because they may be down, and the machine has to finish its start. `systemctl status` says what the
+node still waits for. The protocol is that of sd_notify(3). The packages for it on PyPI are not
 maintained or need a C compiler, and it only takes a socket.
 """
 
@@ -17,6 +18,9 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo.core.problems.snapshot import Problem
 
 LOOK_S = 0.25
+"""Seconds between two looks at the status while the node does not serve clients."""
+SERVING_S = 5.0
+"""The same while it does."""
 
 
 class ServiceManager:
@@ -37,18 +41,17 @@ class ServiceManager:
         self._timer: IDelayedCall | None = None
 
     def start(self) -> None:
-        """Report what the node waits for, until it is ready."""
-        if not self._address:
-            return
+        """Report that the node has started, and from then on its status. Its ports must be open."""
+        if self._address:
+            self._report("READY=1\n")
+
+    def _report(self, before: str = "") -> None:
         why = self._why_not_ready()
-        status = "Serves clients." if why is None else why.says
-        if why is None:
-            self._send(f"READY=1\nSTATUS={status}")
-            return
+        status = "Serves clients." if why is None else " ".join(why.says.splitlines())
         if status != self._told:
             self._told = status
-            self._send(f"STATUS={status}")
-        self._timer = self._clock.callLater(LOOK_S, self.start)
+            self._send(f"{before}STATUS={status}")
+        self._timer = self._clock.callLater(SERVING_S if why is None else LOOK_S, self._report)
 
     def stop(self) -> None:
         """Report that the node stops."""

@@ -82,6 +82,11 @@ class TimeoutQueue:
         watch = self.start_timeout(give_up)
         return asked.addBoth(ended)
 
+    def expire(self) -> None:
+        """Fire all timeouts now."""
+        for watch in list(self._watched):
+            watch.fire()
+
     def _tick(self) -> None:
         watched, now = self._watched, self._clock.seconds()
         try:

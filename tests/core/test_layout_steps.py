@@ -45,17 +45,15 @@ def test_a_step_waits_until_all_use_the_layout_and_hold_their_data() -> None:
 
 
 def test_a_step_waits_for_a_member_that_is_down_only_if_it_joins_or_leaves() -> None:
-    gone = "e is joining, but it is down. Start it again or remove it."
-    needed = (
-        "d is leaving, but it is down, and others may still need its data. Start it again, or "
-        "remove it if it is gone for good."
-    )
-    assert waits(COMING, {}, "abce", away="d") == needed
-    assert waits(COMING, {}, "abcde", away="d") == "", "it has handed over everything"
-    assert waits(Layout(2, 1, FOUR, OTHERS, True, removed=("d",)), {}, "abce", away="d") == ""
-    assert waits(COMING, {"b": 1}, "acde", away="b") == ""
-    assert waits(COMING, {"e": 0}, "abcd", away="e") == gone
-    assert waits(GOING, {"e": 0}, away="e") == ""
+    def is_needed(layout: Layout, name: str, synced: int = 0) -> bool:
+        return missing_step(layout, name, there=False, uses=0, synced=synced) == "presence"
+
+    assert is_needed(COMING, "d")
+    assert not is_needed(COMING, "d", COMING.version), "it has handed over everything"
+    assert not is_needed(Layout(2, 1, FOUR, OTHERS, True, removed=("d",)), "d")
+    assert not is_needed(COMING, "b")
+    assert is_needed(COMING, "e")
+    assert not is_needed(GOING, "e")
 
 
 @given(

@@ -176,12 +176,13 @@ def test_a_member_whose_copies_no_other_could_take_is_replaced_and_not_removed()
     away = (Neighbour(name="n2", away_s=5.0), Neighbour(name="n3"))
     few = attrs.evolve(WELL, members=3, alive=2, silent=("n2",), partitions=Partitions(0, 64))
     problems = {p.code: p for p in find_problems(attrs.evolve(few, neighbours=away))}
-    assert problems["copies_missing"].do[0].text == "Start n2, or replace what is gone for good."
     command = problems["node_away"].do[1].command
     assert command == "dynamo ring replace n2 --node 127.0.0.1:8001"
-    more = attrs.evolve(few, members=4, alive=2, silent=("n2", "n4"))
-    (missing,) = (p for p in find_problems(more) if p.code == "copies_missing")
-    assert missing.do[0].text == "Start n2 and n4, or replace what is gone for good."
+    away += (Neighbour(name="n4", away_s=5.0),)
+    half = attrs.evolve(few, members=4, silent=("n2", "n4"), neighbours=away)
+    gone = [p.do[1] for p in find_problems(half) if p.code == "node_away"]
+    assert [remedy.command.split()[2] for remedy in gone] == ["replace"] * 2, "no majority is left"
+    assert all("would be lost" in remedy.text for remedy in gone)
 
 
 def test_commands_fit_a_node_that_talks_tls() -> None:

@@ -96,8 +96,9 @@ async def test_a_node_tells_systemd_when_it_serves_clients(
         cluster = Cluster(tmp_path, ["n1"])
         try:
             cluster["n1"].start()
-            said = b""
-            while not said.startswith(b"READY=1\n"):
+            said = await deferToThread(found.recv, 9999)
+            assert said.startswith(b"READY=1\n")
+            while not said.endswith(b"STATUS=Serves clients."):
                 said = await deferToThread(found.recv, 9999)
             assert (await cluster.ask("n1", "GET", "/readyz")).status == 200
             cluster["n1"].send(signal.SIGTERM)

@@ -27,6 +27,7 @@ from dynamo.errors import (
     NotReady,
     QuorumNotMet,
     Replaced,
+    StorageFull,
     TooLarge,
 )
 from dynamo.wire import peer_messages
@@ -238,17 +239,21 @@ def test_a_bucket_change_does_not_busy_loop_when_all_peers_have_died() -> None:
     assert looks.call_count > 10
 
 
-def test_a_bucket_change_fails_if_a_live_member_cannot_be_reached() -> None:
-    """Success would promise that every live member knows of the change."""
+@pytest.mark.parametrize("fault", ["down", "hang", "disk"])
+def test_a_bucket_change_goes_on_without_a_live_member_that_fails(fault: str) -> None:
+    """That member alone is reminded, so that it catches up before it serves again."""
     cluster = TestCluster(3)
-    first = serializer(cluster)
-    deaf = next(name for name in cluster.names if name != first)
-    cluster.cut(deaf, known=False)
+    failing = serializer(cluster)
+    at = next(name for name in cluster.names if name != failing)
+    if fault == "disk":
+        cluster.nodes[failing].drive.fault = StorageFull()
+    for link in cluster.around(failing) if fault != "disk" else ():
+        setattr(link, fault, True)
     before = cluster.clock.seconds()
-    with pytest.raises(QuorumNotMet) as caught:
-        create(cluster, first)
-    assert deaf in caught.value.why
-    assert cluster.clock.seconds() - before < 11
+    create(cluster, at)
+    assert cluster.clock.seconds() - before < 0.7
+    assert known(cluster) == [name != failing for name in cluster.names]
+    assert cluster.nodes[at].view.reminded == [failing]
 
 
 @pytest.mark.parametrize("fault", ["down", "hang", "deaf"])

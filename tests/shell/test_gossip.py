@@ -14,8 +14,8 @@ from typing import Any
 
 import msgspec
 import pytest
+from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
-from twisted.internet.error import DNSLookupError
 from twisted.internet.task import Clock
 from twisted.internet.udp import Port
 
@@ -46,12 +46,12 @@ class NoNames(Clock):
     def __init__(self) -> None:
         super().__init__()
         self.names: dict[str, str] = {}
+        self.nameResolver = self
 
-    def resolve(self, name: str) -> Deferred[str]:
-        answer: Deferred[str] = Deferred()
-        known = self.names.get(name)
-        answer.errback(DNSLookupError()) if known is None else answer.callback(known)
-        return answer
+    def resolveHostName(self, receiver: Any, name: str, port: int, *more: Any) -> None:
+        if name in self.names:
+            receiver.addressResolved(IPv4Address("UDP", self.names[name], port))
+        receiver.resolutionComplete()
 
 
 class Around:

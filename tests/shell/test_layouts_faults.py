@@ -508,7 +508,7 @@ def test_a_node_without_an_actor_name_has_no_vote() -> None:
     n2.mute = True
     n3 = cluster.start("n3", "n1", wipe=True)
     cluster.until(lambda: n3.view.layout.version > 0, "n3 knows the layout")
-    cluster.pass_time(5)
+    cluster.pass_time(2)
     assert n3.node_state.actor == ""
     said: list[Any] = []
     version = n1.view.layout.version + 1

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import LogEvent, formatEvent
 
 from dynamo.cluster.actor_allocation import ActorAllocator
-from dynamo.cluster.layout.trackers import LocalProgress, UpdateTrackers
+from dynamo.cluster.layout.trackers import FOLLOW_S, LocalProgress, UpdateTrackers
 from dynamo.cluster.peers import DOUBT_S, PeerTable
 from dynamo.core.layout.layout import FOLLOWING, Layout, without
 from dynamo.core.layout.paxos import AcceptorState
@@ -123,20 +123,19 @@ def test_news_of_one_member_does_not_check_all_members() -> None:
     n1, *_ = cluster.form(*MANY)
     cluster.pass_time(20)
     looked: list[str] = []
-    awaits = PeerTable.holds_hints
+    awaits = PeerTable._holds_hints
 
-    def noted(self: PeerTable, known: Any, layout: Layout) -> bool:
+    def noted(self: PeerTable, known: Any) -> bool:
         looked.append(known.member.name)
-        return awaits(self, known, layout)
+        return awaits(self, known)
 
-    with patch.object(PeerTable, "holds_hints", noted):
+    with patch.object(PeerTable, "_holds_hints", noted):
         n1.view.report_request("n2", False)
         assert looked == ["n2"]
         assert n1.view.is_doubtful("n2")
-        cluster.pass_time(DOUBT_S)
-        assert not n1.view.is_doubtful("n2")
-        assert looked.count("n2") == 2
-        assert len(looked) < len(MANY) / 2
+        cluster.pass_time(DOUBT_S + 0.01)
+        assert n1.view.is_healthy("n2")
+        assert len(set(looked)) <= 2
 
 
 @attrs.define
@@ -146,6 +145,8 @@ class Told:
     records: dict[str, MemberRecord]
     asked: list[str] = attrs.field(factory=list)
     copies: frozenset[int] = frozenset({3})
+    hindered: dict[str, str] = attrs.field(factory=dict)
+    asked_again: list[str] = attrs.field(factory=list)
 
     def record(self, name: str) -> MemberRecord | None:
         self.asked.append(name)
@@ -153,6 +154,12 @@ class Told:
 
     def copy_counts(self) -> frozenset[int]:
         return self.copies
+
+    def hindrance(self, name: str) -> str:
+        return self.hindered.get(name, "")
+
+    def ask_again(self, name: str) -> None:
+        self.asked_again.append(name)
 
 
 def followers(told: Told, layout: Layout) -> UpdateTrackers:
@@ -199,8 +206,8 @@ def test_a_ring_change_waits_for_a_dead_owner_only_if_it_takes_the_only_copy() -
     told.copies = frozenset({1, 3})
     assert not here.can_advance(layout)
     assert here.waits_for(layout) == [
-        "n2 must be up to take over the data it will own. Start it again, or remove it if it is "
-        "gone for good."
+        "Only n2 can take over some of the data. n2 is down. Start it again. If it is gone for "
+        "good, remove it, which loses the files that no other node has: `dynamo ring remove n2`."
     ]
     records["n2"] = record("n2", layout=7, synced=7, liveness=Liveness.DEAD)
     assert here.can_advance(layout), "n2 had the data before it died"
@@ -221,10 +228,9 @@ def test_a_ring_change_waits_for_owners_that_are_cut_off_together(stage: str) ->
         assert not here.can_drop_old_ring(layout, name)
         records[name] = record(name, layout=7, synced=7, liveness=Liveness.DEAD)
     assert not here.can_advance(layout)
-    assert here.waits_for(layout) == [
-        "Most owners of some files are down or cut off, and could answer reads among themselves "
-        "without newer files. Start n2 or n3 again, or remove members that are gone for good."
-    ]
+    (why,) = here.waits_for(layout)
+    assert why.startswith("Without n2 and n3, most owners of some files are missing. n2 is down.")
+    assert here.missing_members(layout) == ["n2", "n3"]
     assert here.can_drop_old_ring(layout, "n2") is (stage == "going")
     assert not here.can_drop_old_ring(layout, "n4")
     records["n2"] = record("n2", layout=layout.version, synced=7)
@@ -238,13 +244,29 @@ def test_a_leaving_member_that_is_down_is_named_while_others_lack_data() -> None
     records["n3"] = record("n3", layout=7, synced=6)
     records["n4"] = record("n4", layout=7, synced=7, liveness=Liveness.DEAD)
     told = Told(records, copies=frozenset({1}))
-    assert followers(told, layout).waits_for(layout) == [
-        "Still copying data that they will own, or handing over hints: n3.",
-        "n4 is leaving, but it is down, and others may still need its data. Start it again, or "
-        "remove it if it is gone for good.",
-    ]
+    (why,) = followers(told, layout).waits_for(layout)
+    assert why.startswith("n4 must hand over data before leaving. n4 is down.")
     removing = Layout(7, 1, members, members[:3], True, removed=("n4",))
     assert len(followers(told, removing).waits_for(removing)) == 1
+
+
+def test_a_layout_waits_only_a_moment_for_a_member_that_cannot_follow() -> None:
+    """If a second owner cannot follow either, both are named with their reasons."""
+    members = tuple(RingMember(f"n{number}") for number in range(1, 7))
+    layout = Layout(7, 1, members[:5], members, True)
+    records = {m.name: record(m.name, layout=7, synced=7) for m in members}
+    records["n2"] = record("n2", layout=6, synced=6)
+    told = Told(records)
+    here = followers(told, layout)
+    here.follow(layout, 100.0)
+    here.follow(layout, 100.0 + FOLLOW_S)
+    assert (here.can_advance(layout), told.asked_again) == (False, ["n2"])
+    told.hindered["n2"] = "its disk is full"
+    assert here.can_advance(layout)
+    assert not followers(told, layout).can_advance(layout), "the layout is new to this one"
+    told.hindered["n3"] = "its port is closed"
+    assert not here.can_advance(layout)
+    assert "n3 is up, but its port is closed." in here.waits_for(layout)[0]
 
 
 def test_the_reason_for_a_delayed_ring_change_is_logged_once() -> None:

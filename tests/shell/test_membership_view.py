@@ -75,9 +75,12 @@ def test_a_returning_member_is_healthy_once_bucket_states_were_exchanged() -> No
     n2 = cluster.start("n2", "n1")
     n2.mute = True
     cluster.until(lambda: n1.liveness()["n2"] == "alive", "n2 is back")
-    cluster.pass_time(5)
+    cluster.pass_time(2)
     assert not n1.view.is_healthy("n2")
     assert "n2" in n1.view.hint_holders()
+    cluster.pass_time(3)
+    assert not n1.view.is_doubtful("n2"), "nothing waits for it any more"
+    assert "n2" not in n1.view.hint_holders()
     told: list[tuple[str, str]] = []
     n1.view.watch_members(lambda name, liveness: told.append((name, liveness)))
     n2.mute = False

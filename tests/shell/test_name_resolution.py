@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
 from twisted.internet.error import DNSLookupError
 from twisted.internet.task import Clock
@@ -13,15 +14,48 @@ from dynamo.cluster.gossip_transport import AGAIN_S, KEPT_S, LOOK_UPS_MAX, NAMES
 
 
 class NamedClock(Clock):
-    """A clock that looks up names as a reactor does. The test answers the lookups in `asked`."""
+    """A clock that looks up names as a reactor does. The test answers the lookups in `asked`, with
+    IP addresses that are separated by blanks."""
 
     def __init__(self) -> None:
         super().__init__()
         self.asked: list[tuple[str, Deferred[str]]] = []
+        self.nameResolver = self
 
-    def resolve(self, name: str, timeout: Any = ()) -> Deferred[str]:
+    def resolveHostName(self, receiver: Any, name: str, port: int, *more: Any) -> None:
+        def tell(found: str) -> None:
+            for ip in found.split():
+                receiver.addressResolved(
+                    (IPv6Address if ":" in ip else IPv4Address)("UDP", ip, port)
+                )
+            receiver.resolutionComplete()
+
         self.asked.append((name, Deferred()))
-        return self.asked[-1][1]
+        self.asked[-1][1].addErrback(lambda failure: "").addCallback(tell)
+
+
+@pytest.mark.parametrize(
+    ("own", "found", "chosen", "is_other"),
+    [
+        ("fd00::1", "fd00::2", "fd00::2", False),
+        ("fd00::1", "192.0.2.2 fd00::2", "fd00::2", False),
+        ("192.0.2.1", "fd00::2 192.0.2.2", "192.0.2.2", False),
+        ("::", "fd00::2", "fd00::2", False),
+        ("::", "fd00::2 192.0.2.2", "::ffff:192.0.2.2", False),
+        ("0.0.0.0", "fd00::2", "fd00::2", True),
+        ("fd00::1", "192.0.2.2", "192.0.2.2", True),
+    ],
+)
+def test_a_name_gives_an_address_to_which_the_own_socket_can_send(
+    own: str, found: str, chosen: str, is_other: bool
+) -> None:
+    clock = NamedClock()
+    resolver = Resolver(clock)
+    resolver.own_ip = own
+    resolver.now("n2.lan:7001")
+    clock.asked[0][1].callback(found)
+    assert resolver.now("n2.lan:7001") == (chosen, 7001)
+    assert resolver.is_of_other_family("n2.lan:7001") is is_other
 
 
 def test_ip_addresses_are_not_looked_up() -> None:
@@ -79,8 +113,8 @@ def test_a_malformed_address_is_ignored(address: str) -> None:
 
 
 def test_a_lookup_that_raises_counts_as_unresolved() -> None:
-    class Broken(Clock):
-        def resolve(self, name: str) -> Deferred[str]:
+    class Broken(NamedClock):
+        def resolveHostName(self, receiver: Any, name: str, port: int, *more: Any) -> None:
             raise UnicodeError(name)
 
     resolver = Resolver(Broken())

@@ -81,6 +81,9 @@ class Changer:
     def acked_layout(self, name: str) -> int:
         return 0 if name in self.behind else 99
 
+    def missing_members(self) -> list[str]:
+        return []
+
     def waits_for(self) -> list[str]:
         return [f"{name} is late." for name in self.behind]
 
@@ -491,6 +494,7 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         "joining": ["e", "f"],
         "leaving": ["a"],
         "waits_for": ["c is late.", "Partition 3 waits for b."],
+        "missing": [],
         "transfers": [
             {
                 "from": "b",

@@ -423,7 +423,7 @@ def test_a_node_that_is_cut_off_while_it_leaves_takes_no_file_with_it() -> None:
     cluster.pass_time(20)
     assert n1.view.layout.stage == "coming"
     (why,) = n1.changing.waits_for()
-    assert why.startswith("n4 is leaving, but it is down, and others may still need its data.")
+    assert why.startswith("n4 must hand over data before leaving. n4 is down. Start it again.")
     cluster.heal()
     n4.background.runner.resume("transfer")
     cluster.until(lambda: one_ring_at(n1, "n1", "n2", "n3"), "n4 is out")
@@ -441,7 +441,7 @@ def test_a_leave_that_waits_for_a_dead_member_can_be_cancelled_to_remove_that_on
     cluster.run(n3.changing.leave(force=True))
     cluster.pass_time(10)
     (why,) = n1.changing.waits_for()
-    assert "n2 must be up" in why
+    assert "Only n2 can take over" in why
     with pytest.raises(Refused) as refused:
         cluster.run(n1.changing.remove("n2", force=True))
     assert str(refused.value).endswith("Or let them stay first: `dynamo ring cancel n3`.")

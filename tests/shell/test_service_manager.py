@@ -25,21 +25,21 @@ def listener(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[s
         yield found, path if request.param == "file" else f"@{path}"
 
 
-def test_it_reports_what_the_node_waits_for_until_it_is_ready(
+def test_it_reports_the_start_at_once_and_then_what_the_node_waits_for(
     listener: tuple[socket.socket, str],
 ) -> None:
     found, address = listener
     clock, why = Clock(), [None, WAITS, WAITS]
     manager = ServiceManager(address, why.pop, clock)
     manager.start()
-    assert found.recv(999) == b"STATUS=It asks the seeds."
+    assert found.recv(999) == b"READY=1\nSTATUS=It asks the seeds."
     clock.advance(LOOK_S)
     with pytest.raises(BlockingIOError):
         found.recv(999)
     clock.advance(LOOK_S)
-    assert found.recv(999) == b"READY=1\nSTATUS=Serves clients."
-    assert clock.getDelayedCalls() == []
+    assert found.recv(999) == b"STATUS=Serves clients."
     manager.stop()
+    assert clock.getDelayedCalls() == []
     assert found.recv(999) == b"STOPPING=1\nSTATUS=Finishes its requests."
 
 

@@ -59,6 +59,7 @@ class FarPeer:
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
         def do(there: TestNode) -> bytes:
+            there.view.note_reached()
             return node_info.encode_hello(there.describe(asker))
 
         return node_info.decode_hello(await self._carry("hello", do, timeout))
@@ -72,6 +73,8 @@ class FarPeer:
         except BadDatagram:
             raise PeerUnreachable(self.name, "answered 400 to a state") from None
         return answer
+
+    def give_up(self) -> None: ...
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         data = peer_messages.encode([op])

@@ -166,10 +166,11 @@ class OwnershipTransfer:
         return f"Waiting until {self._late} uses version {version} of the layout."
 
     def _is_late(self, name: str) -> bool:
-        return self.changing.acked_layout(name) < self._layout.version and self._is_there(name)
+        is_behind = self.changing.acked_layout(name) < self._layout.version
+        return is_behind and self.changing.is_awaited(name)
 
     def _is_there(self, name: str) -> bool:
-        """Return True unless the member is known to be down. A suspect member counts as up."""
+        """Return True unless the member is down or unreachable. A suspect counts as up."""
         view = self.puller.context.view
         return name == view.name or view.is_healthy(name) or view.is_doubtful(name)
 

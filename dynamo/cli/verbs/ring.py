@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from dynamo.cli.completion import complete_member
-from dynamo.cli.failure import NOT_THERE, Failure
+from dynamo.cli.failure import NOT_THERE, WARN, Failure
 from dynamo.cli.health import change_text
 from dynamo.cli.node_client import NodeClient
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
@@ -21,6 +21,9 @@ Json = Mapping[str, Any]
 
 POLL_S = 0.5
 SEEDS_MAX = 3
+STUCK_POLLS = 20
+"""Polls in a row that must find a member missing before a command stops waiting for the change. So
+a member may restart meanwhile."""
 
 _force = click.option(
     "--force", is_flag=True, help="Also if fewer nodes are left than a file should have copies."
@@ -202,14 +205,25 @@ def _in_words_of_command(why: str) -> str:
 
 
 def _follow(session: Session, name: str, advice: str) -> None:
-    """Show how far a change is, until the node `name` is out of the ring."""
-    client, most = session.client(), 0
+    """Show how far a change is, until the node `name` is out of the ring.
+
+    Raise `Failure` if the change cannot go on without a member that is missing.
+    """
+    client, most, stuck = session.client(), 0, 0
     try:
         with Bar(session.timing) as bar:
             while True:
                 change = client.cluster().json().get("change")
                 if change is None or name not in change["leaving"]:
                     break
+                stuck = stuck + 1 if change.get("missing") else 0
+                if stuck >= STUCK_POLLS:
+                    why = "\n".join(map(printable, change["waits_for"]))
+                    raise Failure(
+                        f"{printable(name)} is not out of the ring yet. The change waits, and goes "
+                        f"on by itself when it can.\n{why}",
+                        WARN,
+                    )
                 left = change["partitions_left"]
                 most = max(most, left)
                 bar.show(change_text(change), done=most - left, total=most or None)

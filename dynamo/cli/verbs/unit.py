@@ -23,10 +23,10 @@ Wants=network-online.target
 After=network-online.target
 
 [Service]
-# The start is complete when the node serves clients. `systemctl status` says what it waits for.
+# The start is complete when the ports are open. `systemctl status` says if the node serves clients.
 Type=notify
 ExecStart={command}
-# Nodes that start together wait for each other.
+# A start waits for no other node. But it may have to rebuild a large damaged store.
 TimeoutStartSec=infinity
 TimeoutStopSec=30
 Restart=on-failure

@@ -34,6 +34,12 @@ class RingChanges:
     def acked_layout(self, name: str) -> int:
         return self.layouts.acked_layout(name)
 
+    def is_awaited(self, name: str) -> bool:
+        return self.layouts.is_awaited(name)
+
+    def missing_members(self) -> list[str]:
+        return self.layouts.missing_members()
+
     def waits_for(self) -> list[str]:
         return self.layouts.waits_for()
 

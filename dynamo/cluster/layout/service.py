@@ -74,6 +74,9 @@ class LayoutHost(TrackerHost, Protocol):
     def may_take_part(self) -> bool:
         """Return True if this node has an actor and has asked all live members."""
 
+    def is_reached(self) -> bool:
+        """Return True if a member has reached this node over TCP."""
+
     def founders(self) -> Sequence[RingMember]:
         """Return the nodes that found a cluster together, or () if this node must not start
         that."""
@@ -316,6 +319,14 @@ class LayoutService:
         """Return the latest layout version for which a member holds all the data it has to hold."""
         return self.trackers.synced_layout(name)
 
+    def is_awaited(self, name: str) -> bool:
+        """Return True if a change waits for a member, because it is up and can follow."""
+        return self.trackers.is_awaited(self.layout, name)
+
+    def missing_members(self) -> list[str]:
+        """Return the members that are down or hindered, and without which a change cannot go on."""
+        return self.trackers.missing_members(self.layout)
+
     def waits_for(self) -> list[str]:
         """Return sentences that say why the next step of a change is not taken yet."""
         return self.trackers.waits_for(self.layout)
@@ -403,6 +414,7 @@ class LayoutService:
             return
         self._poked = False
         self._timer = self._clock.callLater(TICK_S, self._tick)
+        self.trackers.follow(self.layout, self._clock.seconds())
         self.advance_progress()
         self.trackers.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
@@ -450,7 +462,7 @@ class LayoutService:
         # An empty node replaces the dead member that is being removed, and stays.
         leaving = layout.in_ring(me.name) and not mine and not self._is_replacement
         if layout.stage != "going" and not leaving and mine != [me]:
-            may = self._may_ask_now(layout)
+            may = self._may_ask_now(layout) and (layout.knows(me.name) or self._host.is_reached())
             return (lambda base: self._place(base, layout.version)) if may else None
         if layout.stage == "steady":
             # This node may have forgotten a vote on the next version. If that version repeats the
@@ -503,7 +515,7 @@ class LayoutService:
         now, version = self._clock.seconds(), self.layout.version
         if self._ready_since[0] != version:
             self._ready_since = (version, now)
-        there = [m.name for m in self.layout.members if self.trackers.is_running(m.name)]
+        there = [m.name for m in self.layout.members if self.is_awaited(m.name)]
         if self.me.name not in there:
             return False
         return now >= self._ready_since[1] + YIELD_S * there.index(self.me.name)

@@ -2,15 +2,20 @@
 
 While the ring changes, any news from a member may mean that all members are ready. So the member
 that was last found not ready is checked first. In a large cluster most checks end there.
+
+A member may be up and unable to follow, because its port is closed or its disk is full. After a few
+seconds it counts as down. It recovers its data later, like a member that was away.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from shlex import quote
 from typing import NamedTuple, Protocol
 
 from dynamo.core.layout.data_requirements import owners_left_behind, owners_without_data
 from dynamo.core.layout.layout import Lack, Layout, describe_waiting, missing_step
+from dynamo.core.phrases import spoken_names
 from dynamo.core.quorum import majority
 from dynamo.core.ring.ring import Ring
 from dynamo.core.swim.member import MemberRecord
@@ -18,6 +23,13 @@ from dynamo.log import make_logger
 
 PATIENCE_S = 5.0
 """Seconds for which a change must wait for the same reason before the reason is logged."""
+
+FOLLOW_S = 3.0
+"""Seconds for which each layout waits even for a member that is hindered. It may still learn the
+layout and end its older requests."""
+
+ASK_S = 2.0
+"""Seconds between two questions to a member that holds a layout up, for each 100 members."""
 
 log = make_logger()
 
@@ -45,6 +57,12 @@ class TrackerHost(Protocol):
         """Return the different numbers of copies that buckets ask for. Empty if there is no
         bucket."""
 
+    def hindrance(self, name: str) -> str:
+        """Return why a member that is up cannot follow a change of the ring, or ""."""
+
+    def ask_again(self, name: str) -> None:
+        """Ask a member how it is, so that `hindrance` is up to date."""
+
 
 class UpdateTrackers:
     """The progress of all members. `mine()` returns that of this node, whose name is `me`."""
@@ -62,6 +80,26 @@ class UpdateTrackers:
         self._why = self._told = ""
         self._last = {"use": "", "ready": ""}
         """The member that was last found not ready, for each kind of check."""
+        self._began: tuple[int, float] = (0, 0.0)
+        """A layout version, and the time at which `follow` first saw it."""
+        self._overdue = 0
+        """The latest layout version that has waited `FOLLOW_S` seconds."""
+        self._asked_at = 0.0
+
+    def follow(self, layout: Layout, now: float) -> None:
+        """Note how long a layout has waited, and ask the member that holds it up. Call it
+        regularly, with the time in seconds."""
+        if self._began[0] != layout.version:
+            self._began = (layout.version, now)
+        if now < self._began[1] + FOLLOW_S:
+            return
+        self._overdue = layout.version
+        if now >= self._asked_at + ASK_S * max(1, len(layout.members) / 100):
+            self._asked_at = now
+            if not self.is_acked_by_all(layout):
+                self._known.ask_again(self._last["use"])
+            elif not self._are_ready(layout):
+                self._known.ask_again(self._last["ready"])
 
     def acked_layout(self, name: str) -> int:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
@@ -81,6 +119,13 @@ class UpdateTrackers:
         """Return True if a member is believed to be up."""
         record = self._known.record(name)
         return name == self._me or (record is not None and record.is_running)
+
+    def is_awaited(self, layout: Layout, name: str) -> bool:
+        """Return True if a layout waits for a member, because it is up and can follow."""
+        if name == self._me:
+            return True
+        is_overdue = self._overdue == layout.version
+        return self.is_running(name) and not (is_overdue and self._known.hindrance(name))
 
     def can_agree(self, layout: Layout) -> bool:
         """Return True if enough members are up to decide on a layout.
@@ -117,30 +162,57 @@ class UpdateTrackers:
         waits = layout.stage == "going" and self._are_ready(layout)
         return waits and gone in self.left_behind(layout)
 
+    def missing_members(self, layout: Layout) -> list[str]:
+        """Return the members that are down or hindered, and without which a change cannot go on."""
+        return sorted({name for names in self._missing(layout).values() for name in names})
+
     def waits_for(self, layout: Layout) -> list[str]:
         """Return sentences that say why the next step of a change is not taken yet."""
+        waits = [
+            " ".join([why.format(spoken_names(names)), *map(self._remedy, sorted(names))])
+            for why, names in self._missing(layout).items()
+        ]
+        if any(map(layout.in_ring, self.missing_members(layout))):
+            return waits  # The others may only wait for that owner, so their names would mislead.
+        lacks = ((name, self._lack(layout, name)) for name in layout.names())
+        return [*waits, *describe_waiting(layout, lacks)]
+
+    def _missing(self, layout: Layout) -> dict[str, list[str]]:
+        """Return the members that `missing_members` names, by a sentence with their reason."""
         if layout.stage == "steady":
-            return []
+            return {}
         lacks = {name: self._lack(layout, name) for name in layout.names()}
+        absent = [name for name, lack in lacks.items() if lack == "presence"]
+        leavers = [name for name in absent if layout.in_ring(name)]
         if "data" in lacks.values():
-            for name in lacks:
-                if layout.leaves_by_itself(name) and not self.is_running(name):
-                    lacks[name] = "presence"
-        waits = describe_waiting(layout, lacks.items())
-        missed = self._untaken(layout)
-        if missed and not any(self.is_running(name) for name in missed):
-            waits.append(
-                f"{' or '.join(missed)} must be up to take over the data it will own. Start it "
-                "again, or remove it if it is gone for good."
+            leavers += [
+                name
+                for name in lacks
+                if layout.leaves_by_itself(name) and not self.is_running(name) and not lacks[name]
+            ]
+        untaken = self._untaken(layout)
+        found = {
+            "{} must be there to join.": [name for name in absent if not layout.in_ring(name)],
+            "{} must hand over data before leaving.": leavers,
+            "Only {} can take over some of the data.": (
+                [] if any(self.is_awaited(layout, name) for name in untaken) else list(untaken)
+            ),
+            "Without {}, most owners of some files are missing.": list(self.left_behind(layout)),
+        }
+        named: set[str] = set()
+        for why, names in found.items():  # One reason is enough for each member.
+            found[why] = [name for name in names if name not in named]
+            named.update(names)
+        return {why: names for why, names in found.items() if names}
+
+    def _remedy(self, name: str) -> str:
+        """Return what an operator can do about a member that a change cannot go on without."""
+        if not self.is_running(name):
+            return (
+                f"{name} is down. Start it again. If it is gone for good, remove it, which loses "
+                f"the files that no other node has: `dynamo ring remove {quote(name)}`."
             )
-        behind = () if waits else self.left_behind(layout)
-        if behind:
-            waits.append(
-                "Most owners of some files are down or cut off, and could answer reads among "
-                f"themselves without newer files. Start {' or '.join(sorted(behind))} again, or "
-                "remove members that are gone for good."
-            )
-        return waits
+        return f"{name} is up, but {self._known.hindrance(name)}. `dynamo doctor` says what to do."
 
     def log_waiting(self, layout: Layout, now: float) -> None:
         """Log why a change does not go on, if the reason has lasted. Call it regularly, with the
@@ -170,7 +242,7 @@ class UpdateTrackers:
             [
                 name
                 for name in layout.names()
-                if self.is_running(name) or (going and self.acked_layout(name) >= layout.version)
+                if self.is_awaited(layout, name) or self._uses_while_going(layout, name)
             ]
         )
         # The result is kept for the same reason as in `_untaken`.
@@ -186,19 +258,22 @@ class UpdateTrackers:
             self._left_behind_of = case, behind
         return self._left_behind_of[1]
 
+    def _uses_while_going(self, layout: Layout, name: str) -> bool:
+        return layout.stage == "going" and self.acked_layout(name) >= layout.version
+
     def _are_ready(self, layout: Layout) -> bool:
         """Return True if no member lacks anything for the next step."""
         return not self._any("ready", layout, lambda n: self._lack(layout, n) != "")
 
     def _is_behind(self, layout: Layout, name: str) -> bool:
-        return self.is_running(name) and self.acked_layout(name) < layout.version
+        return self.acked_layout(name) < layout.version and self.is_awaited(layout, name)
 
     def _lack(self, layout: Layout, name: str) -> Lack:
-        there, uses, synced = (
-            self.is_running(name),
-            self.acked_layout(name),
-            self.synced_layout(name),
-        )
+        there = self.is_awaited(layout, name)
+        if layout.role(name) == "joining":
+            # Nobody needs its data, so it would only take copies away if it cannot keep them.
+            there = there and not self._known.hindrance(name)
+        uses, synced = self.acked_layout(name), self.synced_layout(name)
         return missing_step(layout, name, there=there, uses=uses, synced=synced)
 
     def _untaken(self, layout: Layout) -> tuple[str, ...]:
@@ -209,7 +284,7 @@ class UpdateTrackers:
             return ()
         names, copy_counts = layout.names(), self._known.copy_counts()
         synced = frozenset([n for n in names if self.synced_layout(n) >= layout.version])
-        there = frozenset([n for n in names if self.is_running(n)])
+        there = frozenset([n for n in names if self.is_awaited(layout, n)])
         # Comparing two rings is slow, so the result is kept until one of these values changes.
         case = (layout.version, copy_counts, synced, there)
         if self._untaken_of[0] != case:

@@ -44,6 +44,7 @@ from dynamo.errors import (
     NotReady,
     QuorumNotMet,
     Replaced,
+    StorageFault,
     TooLarge,
 )
 from dynamo.interfaces import ClusterView
@@ -110,12 +111,27 @@ class BucketCoordinator:
             try:
                 bucket = await self.register.latest(name, self.clock.seconds() + AWAY_S)
             except QuorumNotMet:
+                await self.catch_up()
                 bucket = self.buckets.get(name)
                 if not bucket.is_there:
                     raise
         if not bucket.is_there:
             raise NoSuchBucket(name)
         return bucket
+
+    async def list_all(self) -> list[Bucket]:
+        """Return all buckets that this node knows, sorted by name."""
+        if self.view.was_away():
+            await self.catch_up()
+        names = {*(bucket.name for bucket in self.buckets.by_id.values()), *self.buckets.unstored}
+        known = map(self.buckets.get, sorted(names))
+        return [bucket for bucket in known if bucket.is_there and not bucket.is_entry]
+
+    async def catch_up(self) -> None:
+        """Learn what this node has missed. Raise `NotReady` if it stays behind the others."""
+        await self.view.catch_up()
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
 
     async def make(
         self,
@@ -283,7 +299,7 @@ class BucketCoordinator:
         This process may have been stopped for a while with the request in its socket. The client
         may have given up since, and may never have meant to change this state.
         """
-        known = await self.register.latest(name, until)
+        known = await self.register.latest(name, until, asks_all=True)
         require_client(left)
         return known
 
@@ -343,10 +359,14 @@ class BucketCoordinator:
                 continue
             try:
                 reply = await self.view.replica(node).call(op).addTimeout(SILENT_S, self.clock)
-            except (DynamoError, TimeoutError):
+            except TimeoutError:
+                self.view.report_request(node, False)
+                continue
+            except DynamoError:
                 continue
             assert isinstance(reply, BucketClaimReply)
-            await self.buckets.merge([reply.bucket])
+            with suppress(StorageFault):
+                await self.buckets.merge([reply.bucket])
             return node if reply.new else None
         return self.view.name if self._claimed(op).new else None
 

@@ -98,7 +98,7 @@ class BucketClosing:
         Raise `NoSuchBucket` if it was deleted during the write, and another bucket has its name.
         """
         if self.buckets.view.was_away():
-            await self.buckets.view.catch_up()
+            await self.buckets.catch_up()
         known = self.buckets.buckets.get(bucket.name)
         if known.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)

@@ -3,6 +3,9 @@
 Every member stores the states of all buckets. Once a state was read or published, every later read
 finds this state or a newer one. This is the register of Attiya, Bar-Noy and Dolev ("Sharing Memory
 Robustly in Message-Passing Systems", 1995). It merges states where theirs compares timestamps.
+
+Clients are mostly served by what a member knows itself. So a change also has to reach the other
+members. One that does not store it at once is reminded, and catches up before it serves again.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import Deferred, TimeoutError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -19,7 +22,7 @@ from dynamo.coordinator.first_release import fit_bucket
 from dynamo.coordinator.node_inquiry import Poll
 from dynamo.core.quorum import JointQuorum, majority
 from dynamo.core.versions.bucket import INTENT, Bucket, describe_name
-from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet
+from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
 from dynamo.interfaces import ClusterView
 from dynamo.storage.state.node_state import BucketTable
 from dynamo.wire.peer_messages import (
@@ -37,13 +40,12 @@ HERE = ("alive", "suspect")
 RETRY_S = 0.1
 """Seconds between two tries."""
 SILENT_S = 0.3
-"""Seconds after which all other members are asked as well, if too few have answered."""
+"""Seconds after which a member counts as silent. Then others are asked, or a change goes on without
+it."""
 READ_S = 2.0
 """Seconds that a look-up may take."""
 FIRST_TRY_S = 0.5
 """Seconds that a member may take to store a new state. The time doubles with each further try."""
-SUSPECT_S = 1.0
-"""Seconds that a change waits for members that may be down."""
 
 
 @attrs.define(eq=False)
@@ -57,18 +59,20 @@ class BucketRegister:
     """Called with the stamps of the members that were asked, for the hybrid clock. So a bucket that
     is made now has a later stamp than the files of the one before."""
 
-    async def latest(self, name: str, until: float) -> Bucket:
+    async def latest(self, name: str, until: float, *, asks_all: bool = False) -> Bucket:
         """Return the latest state of a bucket. By then most members know this state.
 
         If some of them know an older state, most members are told the latest one first. The request
         that made it may have stopped half-way, and a later read could miss it. Raises
         `QuorumNotMet` at `until`, in seconds of the clock, or after `READ_S`.
+
+        With `asks_all`, all members are asked at once, so that a silent one costs no time.
         """
         me, poll, until = self.view.name, Poll(self.clock), min(until, self._now() + READ_S)
         quorums = self._quorums()
         there = [n for n in self._members(name) if n != me and not self._is_gone(n)]
         there.sort(key=self.view.is_healthy, reverse=True)
-        first = majority(len(there))
+        first = len(there) if asks_all else majority(len(there))
         for asked, seconds in ((there[:first], SILENT_S), (there[first:], READ_S)):
             for node in asked:
                 call = self.view.replica(node).call(BucketRead(name))
@@ -83,7 +87,7 @@ class BucketRegister:
         for reply in poll.answers.values():
             assert isinstance(reply, BucketsReply)
             self.observe(reply.stamp)
-        states = [self.buckets.get(name), *(_state(name, r) for r in poll.answers.values())]
+        states = [self.buckets.stored(name), *(_state(name, r) for r in poll.answers.values())]
         latest = _merged(states)
         if any(state != latest for state in states):
             # The members that store it now may know of a rival creation that is still on its way.
@@ -99,7 +103,7 @@ class BucketRegister:
         """
         self._require_time(bucket, until)
         poll = Poll(self.clock)
-        lacking = await self._tell_all(bucket, poll, until, everyone=False)
+        lacking = await self._tell_most(bucket, poll, until)
         if lacking is not None:
             raise _too_few("look-up", bucket.name, *lacking)
         theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
@@ -108,17 +112,21 @@ class BucketRegister:
     async def publish(self, bucket: Bucket, until: float) -> None:
         """Tell all members the new state of a bucket.
 
-        Return when every member that is up, and at least most members of the ring, have it on disk.
-        Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        Return when most members of the ring have it on disk, and every other member that is up has
+        it or was reminded to catch up. Raises `QuorumNotMet` at `until`, in seconds of the clock.
         """
         bucket = await fit_bucket(self.view.protocol, self.buckets.get(bucket.name), bucket)
         self._require_time(bucket, until)
-        lacking = await self._tell_all(bucket, Poll(self.clock), until, everyone=True)
+        poll = Poll(self.clock)
+        lacking = await self._tell_most(bucket, poll, until)
         if lacking is not None:
             answered, why = lacking
             raise _too_few(
                 "change", bucket.name, answered, f"{why}; the change may still take effect"
             )
+        if self.view.name in poll.faults:
+            self.buckets.hold([bucket])
+        await self._leave_behind(poll)
 
     def pass_on(self, op: BucketForward) -> Deferred[PeerReply]:
         """Tell a member a bucket's state, for another node that cannot reach the member."""
@@ -140,51 +148,71 @@ class BucketRegister:
             why = "this node took too long, so nothing was changed"
             raise _too_few("change", bucket.name, self._quorums().shortfall(frozenset()), why)
 
-    async def _tell_all(
-        self, bucket: Bucket, poll: Poll, until: float, *, everyone: bool
+    async def _tell_most(
+        self, bucket: Bucket, poll: Poll, until: float
     ) -> tuple[tuple[int, int], str] | None:
-        """Tell all members a state, until most members of the ring have stored it.
+        """Tell all members a state, and wait until most members of the ring have stored it.
 
-        If `everyone` is true, also wait for all other members that are up. Return None on success.
-        At `until`, return how many members have it, how many are needed, and why the others do not.
-        Members that are not waited for are still told.
+        Return None on success. At `until`, return how many members have it, how many are needed,
+        and why the others do not. `poll` gets the answers, also those that come later.
         """
-        began, me = self._now(), self.view.name
         # If this node fails before it has told anybody that a bucket is deleted, the others go on
         # to use the bucket. So this node stores the deletion last. Otherwise it would delete their
         # files when it is back. An entry, such as an access key, has no files, so its deletion is
         # stored first.
-        last = bucket.deleted and not bucket.is_entry
-        if not last:
-            await self.buckets.merge([bucket])
+        is_last = bucket.deleted and not bucket.is_entry
+        here = {self.view.name} if is_last or await self._store(bucket, poll) else set()
+
+        def is_met() -> bool:
+            return self._quorums().is_met({*here, *poll.answers})
+
         while True:
-            there = [m for m in self.view.members() if m.liveness in HERE and m.name != me]
             # This process may have been stopped in the loop. Then the client has given up.
-            is_late = self._now() >= until
-            for name in [m.name for m in there]:
-                if name not in poll.open and name not in poll.answers and not is_late:
+            for name in self._others() if self._now() < until else ():
+                is_told = name in poll.open or name in poll.answers
+                if not is_told and not self._is_gone(name):
                     pause = RETRY_S if name in poll.faults else 0.0
-                    telling = self._tell(name, bucket, until, pause)
-                    poll.ask(name, Deferred.fromCoroutine(telling))
-            now, known, quorums = self._now(), {me, *poll.answers}, self._quorums()
-            awaited = ("alive",) if now >= began + SUSPECT_S else HERE
-            lacking = [m.name for m in there if m.liveness in awaited and m.name not in known]
-            if quorums.is_met(known) and not (everyone and lacking):
-                if last:
-                    await self.buckets.merge([bucket])
-                return None
-            if now >= until:
-                every = (len(known), len(known) + len(lacking))
+                    poll.ask(name, Deferred.fromCoroutine(self._tell(name, bucket, until, pause)))
+            if is_met():
+                if not is_last or await self._store(bucket, poll):
+                    return None
+                is_last, here = False, set()
+            elif self._now() >= until:
                 why = poll.missing_answers() or "the other members are down"
-                return (every if quorums.is_met(known) else quorums.shortfall(known)), why
-            pause = min(RETRY_S, until - now)
-            if poll.open:
-                await poll.wait(_never if everyone else _meets(quorums, me, poll), pause)
+                return self._quorums().shortfall({*here, *poll.answers}), why
+            elif poll.open:
+                await poll.wait(is_met, min(RETRY_S, until - self._now()))
             else:  # Nobody is left to ask until a member comes back.
-                await deferLater(self.clock, pause)  # type: ignore[arg-type]
+                await deferLater(self.clock, min(RETRY_S, until - self._now()))  # type: ignore[arg-type]
+
+    async def _store(self, bucket: Bucket, poll: Poll) -> bool:
+        """Store a state on this node. Return False if its disk refuses, and note why in `poll`."""
+        me = self.view.name
+        held = self.buckets.unstored.get(bucket.name)
+        try:
+            if held is not None and held.merge(bucket) == held:
+                raise StorageFault("The disk has not taken this state before.")
+            await self.buckets.merge([bucket])
+        except StorageFault as error:
+            poll.faults[me] = f"{me}: {error}"
+            return False
+        return True
+
+    async def _leave_behind(self, poll: Poll) -> None:
+        """Give the members that lack a state a moment to store it. Remind those that do not."""
+
+        def awaited() -> list[str]:
+            return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
+
+        refusing = set(poll.faults)
+        await poll.wait(lambda: not awaited(), SILENT_S)
+        for name in awaited():
+            self.view.report_request(name, False)
+        lacking = [name for name in self._others() if name not in poll.answers]
+        await gatherResults([self.view.remind(name) for name in lacking])
 
     async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> PeerReply:
-        """Tell one member a state, until the member has it on disk or is down.
+        """Tell one member a state, until the member has it on disk, refuses it, or is down.
 
         Nothing is sent from `until` on, in seconds of the clock. Every second try goes through
         another member, because the direct link may be broken. After a failure the caller sets a
@@ -199,11 +227,19 @@ class BucketRegister:
             told = self._try_to_tell(name, bucket, tries)
             try:
                 return await told.addTimeout(patience, self.clock)
+            except StorageFault:
+                raise
             except (DynamoError, TimeoutError):
                 if self._is_gone(name) or self._now() + RETRY_S >= until:
                     raise
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
             tries, patience = tries + 1, patience * 2
+
+    def _others(self) -> list[str]:
+        """Return the other members that may be up, also those that are not in the ring yet."""
+        return [
+            m.name for m in self.view.members() if m.liveness in HERE and m.name != self.view.name
+        ]
 
     def _try_to_tell(self, name: str, bucket: Bucket, tries: int) -> Deferred[PeerReply]:
         """Send a state to a member once, directly or through another member."""
@@ -250,11 +286,3 @@ def _merged(states: Iterable[Bucket]) -> Bucket:
     for state in others:
         first = first.merge(state)
     return first
-
-
-def _meets(quorums: JointQuorum, me: str, poll: Poll) -> Callable[[], bool]:
-    return lambda: quorums.is_met({me, *poll.answers})
-
-
-def _never() -> bool:
-    return False

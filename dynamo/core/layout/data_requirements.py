@@ -59,6 +59,9 @@ class TransferReport(msgspec.Struct, frozen=True):
     why: str = ""
     """The reason why the node has to wait, or "" if it does not."""
 
+    hindrance: str = ""
+    """The reason why the node cannot follow a change of the ring, or "" if it can."""
+
 
 @attrs.frozen
 class PullRequirements:

@@ -299,13 +299,13 @@ FOLLOWING = "Older requests must end there first. Stop a member that stays behin
 
 
 def describe_waiting(layout: Layout, lacks: Iterable[tuple[str, Lack]]) -> list[str]:
-    """Return sentences that tell an operator what the ring change waits for.
+    """Return sentences that tell an operator which members that are up are not ready yet.
 
     `lacks` has the name of each member and what it lacks.
     """
-    names: dict[Lack, list[str]] = {"use": [], "data": [], "presence": []}
+    names: dict[Lack, list[str]] = {"use": [], "data": []}
     for name, lack in lacks:
-        if lack:
+        if lack in names:
             names[lack].append(name)
     found = []
     if names["use"]:
@@ -314,10 +314,4 @@ def describe_waiting(layout: Layout, lacks: Iterable[tuple[str, Lack]]) -> list[
     if names["data"]:
         who = ", ".join(names["data"])
         found.append(f"Still copying data that they will own, or handing over hints: {who}.")
-    joins = "is joining, but it is down. Start it again or remove it."
-    leaves = (
-        "is leaving, but it is down, and others may still need its data. Start it again, or remove "
-        "it if it is gone for good."
-    )
-    gone = [f"{name} {leaves if layout.in_ring(name) else joins}" for name in names["presence"]]
-    return [*found, *gone]
+    return found

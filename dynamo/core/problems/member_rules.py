@@ -18,7 +18,7 @@ TOGETHER_S = 3.0
 def member_problems(seen: Snapshot) -> Iterator[Problem]:
     """Yield the problems of members that are up, and of members that went away together."""
     for other in seen.neighbours:
-        if other.undelivered:
+        if other.undelivered and not other.tcp_blocked:
             yield _undelivered(seen, other)
         if other.udp_blocked:
             yield _udp_blocked(seen, other)
@@ -27,6 +27,43 @@ def member_problems(seen: Snapshot) -> Iterator[Problem]:
         yield _mixed_releases(seen)
     if seen.crowded:
         yield _crowded_files(seen)
+
+
+def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the problems of TCP ports that do not answer, while gossip over UDP passes."""
+    blocked = [other for other in seen.neighbours if other.tcp_blocked]
+    up = [other for other in seen.neighbours if not other.away_s]
+    if seen.unreached_by:
+        yield _port_closed(seen.name, seen.address, spoken_names(seen.unreached_by))
+    if len(blocked) < max(len(up), 2):
+        yield from (_port_closed(other.name, other.address, seen.name) for other in blocked)
+        return
+    where = spoken_names(other.address for other in blocked)
+    yield Problem(
+        "tcp_blocked",
+        "warn",
+        seen.name,
+        f"{seen.name} cannot open TCP connections to {where}, although gossip passes.",
+        f"Requests of clients to {seen.name} fail. The other nodes go on.",
+        (Remedy(f"Let the firewall of {seen.name} pass outgoing TCP to these ports."),),
+    )
+
+
+def _port_closed(name: str, address: str, callers: str) -> Problem:
+    # Both sides say the same sentence, so that `dynamo doctor` shows it once.
+    return Problem(
+        "port_closed",
+        "warn",
+        name,
+        f"{name} is up, but TCP connections to its cluster port {address} fail.",
+        f"Seen by {callers}. Other nodes keep what is written for {name}, and nothing is lost.",
+        (
+            Remedy(
+                f"Let the firewalls pass TCP from {callers} to {address}. The cluster port needs "
+                "both TCP and UDP."
+            ),
+        ),
+    )
 
 
 def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
@@ -49,13 +86,19 @@ def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
 
 
 def _udp_blocked(seen: Snapshot, other: Neighbour) -> Problem:
+    remedy = f"Let the firewalls pass UDP between {seen.address} and {other.address}, both ways."
+    if other.is_of_other_family:
+        remedy = (
+            f"One of {seen.address} and {other.address} has only IPv4, and the other only IPv6. "
+            'Give both nodes addresses of one family, or the host "[::]" in listen.cluster.'
+        )
     return Problem(
         "udp_blocked",
         "warn",
         other.name,
         f"{other.name} answers {seen.name} over TCP, but not over UDP.",
         "Files are served as usual. But the nodes notice later that one of them is away.",
-        (Remedy("Let the firewall pass UDP on the port of listen.cluster, in both directions."),),
+        (Remedy(remedy),),
     )
 
 

@@ -11,8 +11,9 @@ from shlex import quote
 
 from dynamo.core.phrases import spoken_count, spoken_names
 from dynamo.core.problems.disk_rules import disk_problems
-from dynamo.core.problems.member_rules import member_problems
+from dynamo.core.problems.member_rules import member_problems, tcp_problems
 from dynamo.core.problems.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
+from dynamo.core.quorum import majority
 
 GONE_FOR_GOOD_S = 3600.0
 """If a member is down for more seconds than this, it probably needs help to come back."""
@@ -25,15 +26,19 @@ CERTIFICATE_S = 14 * 86400.0
 
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
 _FIX_CONFIGURATION = Remedy(
-    "Give cluster.name, cluster.partitions, cluster.secret and replication.n the same values on "
-    "all nodes, and run releases that fit together."
+    "Give the node that differs the cluster.name, cluster.partitions, cluster.secret and "
+    "replication.n of the nodes that have the files, and a release that fits theirs."
 )
-_CHECK_SEEDS = Remedy("If this lasts, check that cluster.seeds names members that are running.")
+_CHECK_SEEDS = Remedy(
+    "If this lasts, check that cluster.seeds names members that are running, and that firewalls "
+    "pass TCP and UDP between the cluster ports."
+)
 
 
 def find_problems(seen: Snapshot) -> list[Problem]:
     """Return all problems, the worst first."""
-    found = [*disk_problems(seen), *serving_problems(seen)]
+    # A closed port comes before what follows from it.
+    found = [*disk_problems(seen), *tcp_problems(seen), *serving_problems(seen)]
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
     found += [*member_problems(seen), *_clock_problems(seen)]
@@ -48,6 +53,8 @@ def serving_problems(seen: Snapshot) -> Iterator[Problem]:
     elif seen.role != "active":
         does = "copies the data it will own" if seen.role == "joining" else "hands over its data"
         says = f"{seen.name} is {seen.role}. It {does}, and serves clients meanwhile."
+        if seen.role == "joining" and seen.unreached_by:
+            says = f"{seen.name} waits to join until the other members can reach its cluster port."
         yield Problem(seen.role, "note", seen.name, says, "No file is affected.", stops=True)
     else:
         yield from _quorum_problems(seen)
@@ -55,6 +62,8 @@ def serving_problems(seen: Snapshot) -> Iterator[Problem]:
 
 def _not_joined(seen: Snapshot) -> Problem:
     remedy = (_FIX_CONFIGURATION if seen.mismatch else _CHECK_SEEDS,)
+    if not seen.mismatch and (seen.unreached_by or any(o.tcp_blocked for o in seen.neighbours)):
+        remedy = (Remedy("Let the firewalls pass TCP between the cluster ports of all nodes."),)
     code, severity = ("configuration_differs", "bad") if seen.mismatch else ("not_joined", "warn")
     return Problem(
         code,
@@ -69,8 +78,7 @@ def _not_joined(seen: Snapshot) -> Problem:
 
 def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
     gone, partitions = spoken_names(seen.silent), seen.partitions
-    are_enough = seen.members - len(seen.silent) >= seen.copies
-    instead = "remove" if are_enough else "replace"
+    remedies = _bring_back(seen)
     if seen.alive < seen.needed:
         yield Problem(
             "quorum_lost",
@@ -79,7 +87,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             f"A read or write needs {seen.needed} nodes, and only "
             f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Away: {gone}.",
             "Reads and writes fail unless they ask for fewer copies, as with ?r=1 or ?w=1.",
-            (Remedy(f"Start {gone}, or repair the network between the nodes."),),
+            remedies,
             stops=True,
         )
     elif partitions.unreadable:
@@ -90,7 +98,7 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             f"{_share(partitions.unreadable, partitions)} cannot be read now.",
             "Too few of their copies are within reach. They are not lost while the disks of the "
             "missing nodes exist.",
-            (Remedy(f"Start {gone}."),),
+            remedies,
         )
     if partitions.short:
         yield Problem(
@@ -100,8 +108,18 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             f"{_share(partitions.short, partitions)} have fewer than {seen.copies} copies within "
             "reach.",
             "They can be read and written. Another failure may change that.",
-            (Remedy(f"Start {gone}, or {instead} what is gone for good."),),
+            remedies,
         )
+
+
+def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
+    """Return what brings the members back that this node cannot use."""
+    blocked = {other.name: other.address for other in seen.neighbours if other.tcp_blocked}
+    down = [name for name in seen.silent if name not in blocked]
+    start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
+    ports = spoken_names(blocked.values())
+    opening = Remedy(f"Let the firewalls pass TCP from {seen.name} to {ports}.")
+    return (start,) * bool(down) + (opening,) * bool(blocked)
 
 
 def _share(count: int, partitions: Partitions) -> str:
@@ -142,21 +160,42 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
         verb = "is" if other.kept == 1 else "are"
         writes = spoken_count(other.kept, "write")
         kept = f"{writes} {verb} kept for it on {spoken_names(other.keepers)}."
-    if seen.members > seen.copies:
+    # The remedy that is more likely to be right comes first.
+    remedies = (_if_gone(seen, other.name), Remedy(f"Start {other.name} again."))
+    says, do = f"{other.name} {state}{long}.{harmless}", remedies[:: 1 if long else -1]
+    if other.is_removed:
+        says, do = _removal(seen, other.name)
+    return Problem("node_away", "warn", other.name, says, kept, do)
+
+
+def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
+    """Return the sentence and the remedies for a member that is being removed."""
+    if not seen.change_needs:
+        wait = Remedy("Wait until its copies are made anew.", f"dynamo wait --node {seen.node}")
+        return f"{name} is away, and is being removed.", (wait,)
+    needed = spoken_names(seen.change_needs)
+    away = [o.name for o in seen.neighbours if o.away_s and o.name in seen.change_needs]
+    if not away:
+        return f"The removal of {name} waits for {needed}.", tuple(map(Remedy, seen.change_waits))
+    verb = "is" if len(away) == 1 else "are"
+    says = f"The removal of {name} waits, because {spoken_names(away)} {verb} away too."
+    return says, (Remedy(f"Start {spoken_names(away)} again."), *(_if_gone(seen, n) for n in away))
+
+
+def _if_gone(seen: Snapshot, name: str) -> Remedy:
+    """Return what to do if a member is gone for good, with a command that the cluster accepts."""
+    away = [other for other in seen.neighbours if other.away_s]
+    staying = seen.members - 1 - sum(other.is_removed for other in away)
+    can_agree = seen.members - len(away) >= majority(seen.members)
+    if can_agree and staying >= max(seen.copies, seen.copies_most):
         advice, verb = "remove it. Its copies are then made anew.", "remove"
-    else:  # No other node could take its copies.
+    else:  # No other node could take its copies, or too few are left to change the ring.
         advice, verb = "let an empty node take its place. This says how.", "replace"
-    command = f"dynamo ring {verb} {quote(other.name)} --node {seen.node}"
-    gone = Remedy(f"If it is gone for good, {advice}", command)
-    return Problem(
-        "node_away",
-        "warn",
-        other.name,
-        f"{other.name} {state}{long}.{harmless}",
-        kept,
-        # The remedy that is more likely to be right comes first.
-        (gone, Remedy(f"Start {other.name} again."))[:: 1 if long else -1],
-    )
+    risk = ""
+    if len(away) > 1 or seen.copies_least == 1:
+        risk = "Some files may have no copy on the nodes that are up, and would be lost. "
+    command = f"dynamo ring {verb} {quote(name)} --node {seen.node}"
+    return Remedy(f"{risk}If {name} is gone for good with its disk, {advice}", command)
 
 
 def _clock_problems(seen: Snapshot) -> Iterator[Problem]:

@@ -104,6 +104,18 @@ class Neighbour:
     udp_blocked: bool = False
     """True if it has long answered over TCP only, and no flood of datagrams explains that."""
 
+    address: str = ""
+    """Its address for other nodes."""
+
+    tcp_blocked: bool = False
+    """True if it sends gossip, but its TCP port does not answer this node."""
+
+    is_of_other_family: bool = False
+    """True if only one of its address and this node's port is IPv6."""
+
+    is_removed: bool = False
+    """True if an operator has begun to remove it."""
+
 
 @attrs.frozen(kw_only=True)
 class DiskState:
@@ -174,6 +186,21 @@ class Snapshot:
 
     change_waits: tuple[str, ...] = ()
     """Sentences that say what a ring change waits for."""
+
+    change_needs: tuple[str, ...] = ()
+    """Members that are down or hindered, and without which a ring change cannot go on."""
+
+    address: str = ""
+    """This node's address for other nodes."""
+
+    unreached_by: tuple[str, ...] = ()
+    """Members that say that they cannot reach this node's TCP port."""
+
+    copies_least: int = 0
+    """The lowest number of copies that a bucket has, 0 if there is no bucket."""
+
+    copies_most: int = 0
+    """The highest such number."""
 
     releases: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict)
     """The nodes that run each release, if they have differed for over a day. "" is an old release

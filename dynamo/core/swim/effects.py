@@ -115,6 +115,25 @@ class OperatorNotice:
 
 
 @attrs.frozen
+class Reminded:
+    """A reminder from the member `name` (`dynamo.core.swim.reminders`).
+
+    The caller need not wait for the disk before it carries this out.
+    """
+
+    name: str
+    is_unreachable: bool
+    """True if that member cannot reach this node's TCP port."""
+
+
+@attrs.frozen
+class ReminderEnded:
+    """The end of a reminder: the member will catch up before it serves again."""
+
+    number: int
+
+
+@attrs.frozen
 class GossipStopped:
     """The end of the machine, which sends nothing more."""
 
@@ -134,5 +153,7 @@ Effect = (
     | PersistIncarnation
     | PersistMembers
     | OperatorNotice
+    | Reminded
+    | ReminderEnded
     | GossipStopped
 )

@@ -42,6 +42,7 @@ from dynamo.core.swim import (
     liveness_rules,
     probing,
     refutation,
+    reminders,
 )
 from dynamo.core.swim.dissemination import Disseminator
 from dynamo.core.swim.effects import (
@@ -49,6 +50,8 @@ from dynamo.core.swim.effects import (
     GossipStopped,
     OperatorNotice,
     PersistMembers,
+    Reminded,
+    ReminderEnded,
     SendDatagram,
 )
 from dynamo.core.swim.indirect_probing import IndirectProbes
@@ -72,10 +75,12 @@ from dynamo.core.swim.messages import (
     Nack,
     Ping,
     PingRequest,
+    Reminder,
     State,
     size,
 )
 from dynamo.core.swim.probing import Outcome, Prober
+from dynamo.core.swim.reminders import Reminders
 from dynamo.core.swim.settings import GossipSettings
 from dynamo.core.swim.state import NEVER, PERSIST, Awareness, MachineState
 
@@ -107,6 +112,7 @@ class SwimMachine:
         self._verdicts = LivenessRules(self._local, self._table, self._post)
         self._prober = Prober(self._local, self._table, self._post, self._verdicts)
         self._relays = IndirectProbes(self._local, self._table, self._post)
+        self._reminders = Reminders(self._local, self._table, self._post, self._verdicts)
         self._introductions = Introductions(
             self._local,
             self._table,
@@ -147,6 +153,11 @@ class SwimMachine:
     def health_score(self) -> int:
         """The node's estimate of its own health (Lifeguard). 0 is healthy, higher is worse."""
         return self._local.awareness.score
+
+    @property
+    def reminder_s(self) -> float:
+        """The longest time that a reminder takes, in seconds."""
+        return reminders.SENT_MAX * reminders.step_s(self._local.settings)
 
     @property
     def pending(self) -> int:
@@ -241,6 +252,23 @@ class SwimMachine:
                 self._prober.correct_false_death(entry)
             elif entry.member.is_running:
                 self._prober.probe_soon(entry)
+        return self._leave_call()
+
+    def remind(self, now: float, name: str, number: int) -> list[Effect]:
+        """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
+
+        `number` is above 0, and differs from that of every other reminder in progress.
+        """
+        if self._enter_call(now):
+            self._reminders.remind(name, number)
+        else:
+            self._local.effects.append(ReminderEnded(number))
+        return self._leave_call()
+
+    def complain(self, now: float, name: str) -> list[Effect]:
+        """Tell a member that this node cannot reach its TCP port."""
+        if self._enter_call(now):
+            self._reminders.complain(name)
         return self._leave_call()
 
     def update_description(
@@ -352,7 +380,11 @@ class SwimMachine:
         same = entry is not None and entry.member.identity == origin.identity
         reader = entry if same else None
         match message:
-            case Ping():
+            case Ping() | Reminder():
+                if isinstance(message, Reminder):
+                    if not self._local.secret and reader is None:
+                        return  # A stranger must not keep this node busy.
+                    self._local.effects.append(Reminded(origin.name, message.is_unreachable))
                 ack = Ack(self._local.origin, message.number)
                 near = reader is not None and reader.member.address == sender
                 # Without a secret the sender's address may be forged. An ack that is longer than
@@ -366,7 +398,9 @@ class SwimMachine:
             case Ack():
                 number = message.number
                 if not (
-                    self._prober.ack(origin, number) or self._introductions.ack(origin, number)
+                    self._reminders.ack(origin, number)
+                    or self._prober.ack(origin, number)
+                    or self._introductions.ack(origin, number)
                 ):
                     self._relays.ack(origin, number)
             case Nack():
@@ -429,6 +463,7 @@ class SwimMachine:
             indirect_probing.RELAY: lambda number: self._relays.expire(int(number)),
             liveness_rules.SUSPICION: self._verdicts.expire,
             introductions.INTRODUCE: lambda number: self._introductions.again(int(number)),
+            reminders.REMIND: lambda number: self._reminders.repeat(int(number)),
             dissemination.GOSSIP[0]: lambda _: self._post.gossip(),
             joining.SEEK[0]: lambda _: self._joiner.seek(),
             joining.EXCHANGE[0]: lambda _: self._joiner.exchange(),

@@ -35,6 +35,8 @@ class Entry:
     member."""
     blocked: bool = False
     """True if the member answers over TCP but not over UDP."""
+    ignored: tuple[int, int, int] | None = None
+    """The order of the member's record when the member last left a reminder unanswered."""
 
 
 class MemberTable:

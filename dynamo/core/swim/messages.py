@@ -5,6 +5,7 @@
     Ack            answers a ping, also when a helper forwards it
     Nack           says that the helper is up but has no answer yet (Lifeguard, LHA-Probe)
     GossipMessage  carries updates only
+    Reminder       says that the receiver has missed something, and is answered by an Ack
     State          carries everything the sender knows, for a full exchange over peer HTTP
 
 An answer carries the `number` of its question. A node also answers a ping that was meant for
@@ -74,7 +75,17 @@ class GossipMessage(msgspec.Struct, frozen=True, array_like=True, tag=5):
     updates: Updates = ()
 
 
-Message = Ping | PingRequest | Ack | Nack | GossipMessage
+class Reminder(msgspec.Struct, frozen=True, array_like=True, tag=50):
+    """The news that the sender has changed a bucket or a key without the receiver."""
+
+    origin: MemberId
+    number: int
+    is_unreachable: bool = False
+    """True if the news is instead that the sender cannot reach the receiver's TCP port."""
+    updates: Updates = ()
+
+
+Message = Ping | PingRequest | Ack | Nack | GossipMessage | Reminder
 
 KINDS: dict[type, str] = {
     Ping: "ping",
@@ -82,6 +93,7 @@ KINDS: dict[type, str] = {
     Ack: "ack",
     Nack: "nack",
     GossipMessage: "gossip",
+    Reminder: "reminder",
 }
 """The name of each kind of message in the metrics."""
 

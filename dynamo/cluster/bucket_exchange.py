@@ -1,0 +1,61 @@
+"""The part of a handshake in which two members learn all bucket states that either of them knows.
+
+A disk that is full or hangs does not stop it. A node keeps in memory what it cannot store, so it
+refuses a revoked key all the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from twisted.internet.defer import TimeoutError
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.core.versions.bucket import Bucket, first_page
+from dynamo.errors import Overloaded, PeerBroke, StorageFault
+from dynamo.interfaces import Replica
+from dynamo.storage.state.node_state import BucketTable
+from dynamo.wire.peer_messages import BucketList, BucketMerge, BucketsReply
+
+STORE_S = 0.3
+"""Seconds after which states are used although they are not on disk yet."""
+
+
+async def fetch_buckets(replica: Replica, buckets: BucketTable, clock: IReactorTime) -> bool:
+    """Take over the states that a member knows. Return False if not all are on disk yet."""
+    after, done, is_stored = "", False, True
+    while not done:
+        reply = await replica.call(BucketList(after))
+        if not isinstance(reply, BucketsReply):
+            raise PeerBroke(
+                replica.name, "gave an unexpected answer when asked for its buckets and keys"
+            )
+        if reply.buckets:
+            if reply.buckets[-1].name <= after:
+                raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
+            is_stored = await _take(reply.buckets, buckets, clock) and is_stored
+            after = reply.buckets[-1].name
+        done = reply.done or not reply.buckets
+    return is_stored
+
+
+async def send_buckets(replica: Replica, buckets: BucketTable) -> None:
+    """Give a member the states that this node has stored, as far as its disk takes them."""
+    ours = [buckets.states[name] for name in sorted(buckets.states)]
+    with suppress(StorageFault):
+        while ours:
+            page = first_page(ours)
+            await replica.call(BucketMerge(page))
+            del ours[: len(page)]
+
+
+async def _take(states: Sequence[Bucket], buckets: BucketTable, clock: IReactorTime) -> bool:
+    news = [state for state in states if (held := buckets.stored(state.name)).merge(state) != held]
+    try:
+        if news:
+            await buckets.merge(news).addTimeout(STORE_S, clock)
+    except (StorageFault, Overloaded, TimeoutError):
+        buckets.hold(news)
+        return False
+    return True

@@ -1,0 +1,104 @@
+"""The standing of this node with the others, as their reminders tell it.
+
+A reminder says that the others have changed a bucket or a key without this node, or that they
+cannot reach its TCP port (`dynamo.core.swim.reminders`). The node then asks them what it has
+missed. If it cannot, it knows that its buckets and keys are outdated, and serves no clients.
+"""
+
+from __future__ import annotations
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.cluster.peers import RETRY_S, PeerTable
+from dynamo.core.layout.layout import Layout
+from dynamo.core.phrases import spoken_names
+from dynamo.core.quorum import majority
+from dynamo.core.swim.effects import Reminded
+from dynamo.core.swim.member import Liveness
+
+REFRESH_S = 1.0
+"""Longest time in seconds for which a request waits until the members have been asked."""
+
+
+@attrs.define(eq=False)
+class OwnStanding:
+    """This node as the others see it. `timeout` is the limit for one question, in seconds."""
+
+    name: str
+    peers: PeerTable
+    clock: IReactorTime
+    timeout: float
+
+    reminded_at: float | None = None
+    """Time of the first reminder since this node was last up to date. None if it is up to date."""
+    _told: set[str] = attrs.field(factory=set)
+    """The members whose states this node has taken over since the last reminder."""
+    _complaints: dict[str, tuple[float, float]] = attrs.field(factory=dict)
+    """For each member that cannot reach this node, the times of its first and last complaint."""
+
+    def reminded(self, effect: Reminded) -> None:
+        """Ask all members what this node has missed, unless the reminder is no news."""
+        now = self.clock.seconds()
+        if effect.is_unreachable:
+            is_known = bool(self.complainers())
+            first, _ = self._complaints.get(effect.name, (now, now))
+            self._complaints[effect.name] = (first, now)
+            if is_known:
+                return
+        if self.reminded_at is None:
+            self.reminded_at = now
+        self._told.clear()
+        self.peers.expect_hints_from_all()
+
+    def learnt(self, name: str, layout: Layout) -> None:
+        """Note that this node knows what a member knew after the last reminder.
+
+        Most members of the ring have each change, so most members together know all changes.
+        """
+        if self.reminded_at is not None:
+            self._told.add(name)
+            told = sum(m.name == self.name or m.name in self._told for m in layout.members)
+            if not layout.members or told >= majority(len(layout.members)):
+                self.reminded_at = None
+
+    def why_behind(self, layout: Layout) -> str:
+        """Return why this node must not serve clients with what it knows, or "" if it may.
+
+        A node that is cut off from most members may, because nobody can tell it more.
+        """
+        if self.reminded_at is None:
+            return ""
+        if self.peers.unmet and self.clock.seconds() - self.reminded_at < REFRESH_S * 0.99:
+            return ""  # Requests wait for the answers.
+        others = [self.peers.by_name.get(m.name) for m in layout.members if m.name != self.name]
+        alive = [k for k in others if k is not None and k.member.liveness is Liveness.ALIVE]
+        silent = [known for known in alive if known.member.name not in self._told]
+        if not silent or len(alive) + layout.in_ring(self.name) < majority(len(layout.members)):
+            return ""
+        where = spoken_names([known.member.address for known in silent])
+        why = next((f": {known.failure.rstrip('.')}" for known in silent if known.failure), "")
+        return (
+            f"{self.name} may have missed changes of buckets and keys, and gets no answer about "
+            f"them over TCP from {where}{why}."
+        )
+
+    def complainers(self, lasting_s: float = 0.0) -> list[str]:
+        """Return the members that cannot reach this node, and have said so for so many seconds."""
+        oldest = self.clock.seconds() - 2 * (self.timeout + RETRY_S)
+        self._complaints = {n: at for n, at in self._complaints.items() if at[1] > oldest}
+        return sorted(
+            n for n, (first, last) in self._complaints.items() if last - first >= lasting_s
+        )
+
+    @property
+    def is_shut_out(self) -> bool:
+        """True if most other members that are up cannot reach this node."""
+        count = len(self.complainers())
+        return count > 0 and 2 * count > sum(k.is_running for k in self.peers.by_name.values())
+
+    @property
+    def is_shut_in(self) -> bool:
+        """True if this node cannot reach most other members that are up."""
+        count = len(self.peers.unreachable())
+        return count > 0 and 2 * count > sum(k.is_running for k in self.peers.by_name.values())
