@@ -130,6 +130,9 @@ class Peer(Replica, Protocol):
         In a large cluster that keeps the answer small.
         """
 
+    def give_up(self) -> None:
+        """Let all requests that wait for the node fail now, because it went away."""
+
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
         """Send this node's whole list of members, and return the peer's."""
 
@@ -139,6 +142,12 @@ class RingChangeControl(Protocol):
 
     def acked_layout(self, name: str) -> int:
         """Return the newest layout version that a member uses for all requests, 0 if unknown."""
+
+    def is_awaited(self, name: str) -> bool:
+        """Return True if a change waits for a member, because it is up and can follow."""
+
+    def missing_members(self) -> list[str]:
+        """Return the members that are down, and without which the change cannot go on."""
 
     def waits_for(self) -> list[str]:
         """Return sentences that say why the change does not take its next step yet."""
@@ -193,8 +202,10 @@ class ClusterView(Protocol):
     second_ring: Ring | None
     """A ring that writes have to reach as well while the ring changes, else None
     (`dynamo.core.layout.layout`)."""
-    revision: int
-    """A number that changes whenever the ring or the health of any member changes."""
+
+    @property
+    def revision(self) -> int:
+        """Return a number that changes whenever the ring or the health of any member changes."""
 
     @property
     def protocol(self) -> SpokenVersions:
@@ -249,6 +260,12 @@ class ClusterView(Protocol):
 
     def report_request(self, name: str, ok: bool) -> None:
         """Tell the failure detector whether a request to a member succeeded."""
+
+    def remind(self, name: str) -> Deferred[None]:
+        """Make a member that has missed a change of a bucket catch up before it serves again.
+
+        The result fires within a second, unless the gossip is set up for slow networks.
+        """
 
     def watch_members(self, changed: Callable[[str, Liveness], None]) -> None:
         """Call `changed(name, liveness)` whenever the liveness of a member changes."""

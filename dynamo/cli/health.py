@@ -121,6 +121,8 @@ def change_text(change: Json) -> str:
     who += [f"{names(leaving)} {'leaves' if len(leaving) == 1 else 'leave'}"] if leaving else []
     text = " and ".join(who) or "The ring changes"
     left, seconds = change.get("partitions_left"), change.get("seconds_left")
+    if change.get("missing"):
+        return f"{text}, which waits for {names(change['missing'])}."
     if left:
         text += f", {plural(left, 'partition')} left"
     if seconds:

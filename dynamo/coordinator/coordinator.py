@@ -225,9 +225,7 @@ class Coordinator:
     async def list_buckets(self) -> list[Bucket]:
         """Return all buckets that this node knows, sorted by name."""
         self._require_joined()
-        if self.view.was_away():
-            await self.view.catch_up()
-        return sorted(self.buckets.buckets.by_id.values(), key=lambda bucket: bucket.name)
+        return await self.buckets.list_all()
 
     async def count_files(self, buckets: Sequence[Bucket]) -> Mapping[str, BucketTotal]:
         """Return the number of files and their size for each of these buckets, by name.

@@ -36,6 +36,7 @@ from dynamo.coordinator.requests import Defaults
 from dynamo.core.admission import AdmissionControl
 from dynamo.core.barriers import GracePeriods
 from dynamo.core.commit_watermarks import MessageOrigin
+from dynamo.core.layout.data_requirements import TransferReport
 from dynamo.core.problems.snapshot import CertificateUse
 from dynamo.core.repair.progress import ExchangeHistory, RecoveryProgress
 from dynamo.core.swim.effects import GossipStopped
@@ -92,6 +93,7 @@ from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import BucketTable, NodeState
 from dynamo.storage.state.protocol_store import ProtocolStore
 from dynamo.wire.gossip_codec import NONCE_BYTES, GossipCodec
+from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.protocol import SPEAKS
 from dynamo.wire.request_signing import Signer
 
@@ -323,7 +325,7 @@ class Node(Service):
             acked_layout=lambda: self.view.layouts.acked_version,
             describe=self.view.gossip.update_description,
             is_flooded=lambda: self.view.gossip.is_flooded,
-            transfer_report=lambda: self.background.moving(),
+            transfer_report=self._transfer_report,
             happenings=self.journal.reports,
         )
         follow_ring(self.view, self.journal, self._reactor.seconds, self._stored_bytes)
@@ -492,7 +494,7 @@ class Node(Service):
             self.local,
             self.signer,
             self._wall_clock,
-            self.identity.info,
+            self._hello,
             self.view.answer_exchange,
             self.identity.origin,
             self._heard,
@@ -632,6 +634,14 @@ class Node(Service):
 
     def _min_layout(self) -> int:
         return self.view.layouts.min_layout
+
+    def _hello(self, asker: str) -> NodeInfo:
+        self.view.note_reached()
+        return self.identity.info(asker)
+
+    def _transfer_report(self) -> TransferReport:
+        hindrance = self.view.hindrance(self.view.name)
+        return msgspec.structs.replace(self.background.moving(), hindrance=hindrance)
 
     def _heard(self, origin: MessageOrigin) -> None:
         if origin.name in self.view.peers.by_name:

@@ -102,6 +102,15 @@ class BatchQueue:
         self._put(op, done)
         return done
 
+    def fail_waiting(self, error: Exception) -> None:
+        """Let all requests fail that have not been sent yet."""
+        waiting, self._queue = self._queue, deque()
+        self._queued_bytes = self._gave_up = 0
+        self._filled.discard(self)
+        for _, done, _ in waiting:
+            if not done.called:
+                done.errback(Failure(error))
+
     def _put(self, op: Request, done: Deferred[PeerReply]) -> None:
         size = weight(op)
         self._queue.append((op, done, size))

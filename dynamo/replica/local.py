@@ -294,7 +294,9 @@ class LocalReplica:
         return _scanned(entries, True, awaits, corrupt)
 
     def _bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:
-        return peer_messages.BucketsReply((self._buckets.get(op.name),), stamp=self._last_stamp())
+        return peer_messages.BucketsReply(
+            (self._buckets.stored(op.name),), stamp=self._last_stamp()
+        )
 
     def _bucket_merge(self, op: peer_messages.BucketMerge) -> Deferred[PeerReply]:
         merged = self._buckets.merge(op.buckets)

@@ -159,6 +159,13 @@ class RemoteReplica:
         """Return True if the peer is known to speak only versions before this one."""
         return self._protocol is not None and 0 < self._protocol.version_of(self.name) < version
 
+    def give_up(self) -> None:
+        error = PeerUnreachable(self.name, "went away", sent=False)
+        for queue in list(self._queues.values()):
+            queue.fail_waiting(error)
+        if self._patience is not None:
+            self._patience.expire()
+
     def _add_queue(self, name: str) -> BatchQueue:
         # Queues are made on demand: in a large cluster most members never talk to each other.
         queue = self._queues[name] = BatchQueue(

@@ -28,9 +28,12 @@ MUTANTS = (
         ("I3", "I9"),
         (
             Edit(
-                "dynamo.coordinator.buckets.bucket_register:BucketRegister._tell_all",
-                "if quorums.is_met(known) and not (everyone and lacking):",
-                "if everyone or quorums.is_met(known):",
+                "dynamo.coordinator.buckets.bucket_register:BucketRegister.publish",
+                "    poll = Poll(self.clock)\n",
+                "    poll = Poll(self.clock)\n"
+                "    Deferred.fromCoroutine(self._tell_most(bucket, poll, until))\n"
+                "    await self.buckets.merge([bucket])\n"
+                "    return\n",
             ),
         ),
     ),
@@ -140,8 +143,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.cluster.peers:PeerTable._shake_hands",
-                "if hello.buckets != self._buckets.digest():",
-                "if False:",
+                "differs = hello.buckets != self._buckets.digest()",
+                "differs = False",
             ),
         ),
     ),

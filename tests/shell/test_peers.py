@@ -12,7 +12,6 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
-from dynamo.cluster.peer_health import PeerHealth
 from dynamo.cluster.peers import AT_ONCE, REASK_S, RETRY_S, PeerState, PeerTable
 from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.core.layout.layout import Layout
@@ -98,6 +97,8 @@ class Scripted:
             peer_messages.BucketsReply(tuple(self.buckets.states[n] for n in names), done)
         )
 
+    def give_up(self) -> None: ...
+
     def says(self, **more: Any) -> None:
         """Answer the last `hello`."""
         self.asked[-1].callback(hello(self.name, self.buckets.digest(), **more))
@@ -137,7 +138,7 @@ class Bench:
             settled=self.settled.append,
             learn=self._learn,
         )
-        self.health = PeerHealth(self.peers)
+        self.peers.use_layout(LAYOUT)
 
     def _remote(self, name: str, address: str) -> Any:
         return self.remotes.setdefault(address, Scripted(name))
@@ -154,8 +155,7 @@ class Bench:
         return told
 
     def hint_holders(self) -> tuple[str, ...]:
-        self.health.update_all(LAYOUT, self.clock.seconds())
-        return self.health.hint_holders()
+        return self.peers.hint_holders()
 
     def take(self, member: MemberRecord, appeared: bool = True) -> tuple[PeerState, Scripted]:
         known = self.peers.update_member(member, appeared=appeared)
@@ -203,9 +203,9 @@ def test_a_new_peer_is_settled_after_the_exchange_of_bucket_states() -> None:
     bench = Bench(ONE)
     known, b = bench.take(B)
     b.buckets = table(TWO, THREE, Bucket("four").create(1, 9, BucketProperties()))
-    assert not known.settled
+    assert not known.standing.is_greeted
     b.says()
-    assert known.settled
+    assert known.standing.is_greeted
     assert bench.settled == ["b"]
     assert bench.buckets.digest() == b.buckets.digest() != ""
     assert len(bench.buckets.states) == 4
@@ -216,7 +216,7 @@ def test_bucket_states_with_equal_digests_are_not_sent() -> None:
     known, b = bench.take(B)
     b.buckets = table(ONE)
     b.says()
-    assert known.settled
+    assert known.standing.is_greeted
     assert b.called == []
 
 
@@ -226,7 +226,7 @@ def test_a_silent_peer_is_asked_again_while_gossip_sees_it_alive() -> None:
     known, b = bench.take(B)
     for turn in range(1, 5):
         b.is_silent()
-        assert (known.asked, known.settled, len(b.asked)) == (True, False, turn)
+        assert (known.asked, known.standing.is_greeted, len(b.asked)) == (True, False, turn)
         bench.clock.advance(RETRY_S)
         assert len(b.asked) == turn + 1
     bench.take(B.with_liveness(Liveness.DEAD), appeared=False)
@@ -243,11 +243,11 @@ def test_a_peer_that_returns_during_a_handshake_gets_another() -> None:
     bench.take(B.with_liveness(Liveness.DEAD), appeared=False)
     bench.take(B)
     b.says()
-    assert not known.settled
+    assert not known.standing.is_greeted
     assert bench.settled == []
     bench.clock.advance(0)
     b.says()
-    assert known.settled
+    assert known.standing.is_greeted
     assert bench.settled == ["b"]
 
 
@@ -288,12 +288,12 @@ def test_a_peer_that_does_not_belong_to_the_cluster_is_not_settled(
     bench = Bench(ONE)
     known, b = bench.take(B)
     b.says(**said)
-    assert not known.settled
+    assert not known.standing.is_greeted
     assert word in known.problem
     assert b.called == []
     bench.clock.advance(RETRY_S)
     b.says()
-    assert known.settled
+    assert known.standing.is_greeted
     assert known.problem == ""
 
 
@@ -312,12 +312,12 @@ def test_a_peer_with_invalid_answers_is_not_settled(answer: Callable[[Any], Any]
     known, b = bench.take(B)
     b.answer = answer
     b.says()
-    assert not known.settled
+    assert not known.standing.is_greeted
     assert len(b.called) < 5
     b.answer = None
     bench.clock.advance(RETRY_S)
     b.says()
-    assert known.settled
+    assert known.standing.is_greeted
 
 
 def test_a_peer_with_hints_for_this_node_is_asked_until_it_has_none() -> None:
@@ -325,7 +325,7 @@ def test_a_peer_with_hints_for_this_node_is_asked_until_it_has_none() -> None:
     known, b = bench.take(B)
     assert bench.hint_holders() == ("b",)
     b.says(hints={"me": 3, "x": 9})
-    assert known.settled
+    assert known.standing.is_greeted
     for left in (2, 1):
         assert bench.hint_holders() == ("b",)
         bench.clock.advance(REASK_S)
@@ -346,7 +346,7 @@ def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None
     assert bench.hint_holders() == ()
     bench.peers.expect_hints_from_all()
     assert bench.hint_holders() == ("b",)
-    assert known.settled
+    assert known.standing.is_greeted
     bench.peers.expect_hints_from_all()
     b.says()
     assert bench.hint_holders() == ("b",)
@@ -403,9 +403,9 @@ def test_a_peer_with_a_new_address_gets_another_handshake() -> None:
     known, b2 = bench.take(moved, appeared=False)
     assert b2 is not b
     b.says()
-    assert not known.settled
+    assert not known.standing.is_greeted
     b2.says()
-    assert known.settled
+    assert known.standing.is_greeted
 
 
 def test_a_stopped_node_asks_no_peer() -> None:
@@ -423,7 +423,7 @@ def test_a_peers_layout_is_learnt_before_the_peer_is_settled() -> None:
     bench = Bench()
     known, b = bench.take(B)
     b.says(layout=7)
-    assert (bench.learnt, known.settled) == ([("b", 7)], True)
+    assert (bench.learnt, known.standing.is_greeted) == ([("b", 7)], True)
 
 
 def test_the_first_running_node_by_name_founds_the_cluster() -> None:

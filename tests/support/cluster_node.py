@@ -22,6 +22,7 @@ from dynamo.core.layout.layout import Layout
 from dynamo.core.ring.ring import Ring
 from dynamo.core.swim.machine import SwimMachine
 from dynamo.core.versions.record import Record
+from dynamo.errors import PeerUnreachable
 from dynamo.interfaces import Liveness, MemberStatus, Replica
 from dynamo.node import Node
 from dynamo.sim.world.memory_chunks import MemoryChunks
@@ -125,6 +126,10 @@ class ScriptedLayouts:
         version: int = self._cluster.nodes[name].view.layouts.acked_version
         return version
 
+    def is_awaited(self, name: str) -> bool:
+        view = self._cluster.nodes[self._name].view
+        return bool(view.is_healthy(name) or view.is_doubtful(name))
+
     def report_synced(self, version: int) -> None:
         self.said.append(version)
 
@@ -184,6 +189,7 @@ class ScriptedView:
         self.joined = True
         self.believed: dict[str, Liveness] = {}
         self.knows_hints = True
+        self.reminded: list[str] = []
         self.has_slept = self.is_asked_early = False
         self.watchers: list[Callable[[str, Liveness], None]] = []
         self._far: dict[str, Replica] = {}
@@ -232,11 +238,23 @@ class ScriptedView:
         """Take over the buckets that the healthy nodes know."""
         for name in self._cluster.names:
             if name != self.name and self.is_healthy(name):
-                reply = await self.replica(name).call(BucketList(""))
+                try:
+                    reply = await self.replica(name).call(BucketList(""))
+                except PeerUnreachable:
+                    continue
                 assert isinstance(reply, BucketsReply)
                 await self._cluster.nodes[self.name].buckets.merge(reply.buckets)
 
     def report_request(self, name: str, ok: bool) -> None: ...
+
+    def hindrance(self, name: str) -> str:
+        return ""
+
+    def note_reached(self) -> None: ...
+
+    def remind(self, name: str) -> Deferred[None]:
+        self.reminded.append(name)
+        return succeed(None)
 
     def watch_members(self, changed: Callable[[str, Liveness], None]) -> None:
         self.watchers.append(changed)

@@ -272,6 +272,9 @@ class BucketTable:
     on_copies_changed: Callable[[bytes], object] = lambda bucket_id: None
     """Called with the bucket id as soon as the new number of copies is in force here."""
 
+    unstored: dict[str, Bucket] = attrs.field(factory=dict)
+    """Newer states than those in `states`, which the disk has not taken yet (`hold`)."""
+
     _digest: str = ""
 
     def load(self) -> None:
@@ -327,7 +330,20 @@ class BucketTable:
 
     def get(self, name: str) -> Bucket:
         """Return the state of a bucket. An unknown bucket has generation 0."""
+        return self.unstored.get(name) or self.states.get(name) or Bucket(name)
+
+    def stored(self, name: str) -> Bucket:
+        """Return the state of a bucket that is on disk."""
         return self.states.get(name) or Bucket(name)
+
+    def hold(self, incoming: Iterable[Bucket]) -> None:
+        """Serve clients by states that the disk has not taken. No data is freed or moved yet."""
+        for bucket in incoming:
+            state = self.get(bucket.name).merge(bucket)
+            if state != self.stored(bucket.name) and state.generation <= GENERATIONS_MAX:
+                self.unstored[bucket.name] = state
+                if state.is_entry:
+                    self.access.update(state)
 
     def copies_of(self, bucket_id: bytes, default: int) -> int:
         """Return how many copies of its keys a bucket wants, or `default` if that is not known."""
@@ -413,8 +429,10 @@ class BucketTable:
         self._count(bucket, size_of(bucket))
         self.states[bucket.name] = bucket
         self._digest = ""
+        if bucket.name in self.unstored:
+            self.hold([bucket.merge(self.unstored.pop(bucket.name))])
         if bucket.is_entry:
-            self.access.update(bucket)
+            self.access.update(self.get(bucket.name))
             return
         if bucket.is_there:
             self.by_id[bucket.bucket_id] = bucket
