@@ -6,6 +6,7 @@
     │   ├── AccessDenied        the client may not do this, or has not proved who it is
     │   ├── NoSuchBucket, NoSuchFile
     │   ├── BucketExists, BucketLocked, FileExists
+    │   ├── PreconditionFailed  a condition that does not hold for the file
     │   ├── Replaced            a repeated request whose result was replaced since
     │   ├── NoSuchMember, NoSuchKey
     │   ├── Refused             a change of the ring that is not possible now
@@ -154,6 +155,12 @@ class FileExists(CallersFault):
         self.bucket, self.key = bucket, key
 
 
+class PreconditionFailed(CallersFault):
+    """A condition of a request, such as `If-Match`, that does not hold for the file."""
+
+    code = "precondition_failed"
+
+
 class Replaced(CallersFault):
     """A repeated request that was carried out before and whose result was replaced since."""
 
@@ -226,7 +233,7 @@ class ConcurrentVersions(CallersFault):
 
 
 class NotOffered(CallersFault):
-    """A valid request for something that this store does not do, such as a conditional write."""
+    """A valid request for something that this store does not do."""
 
     code = "not_implemented"
 

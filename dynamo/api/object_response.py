@@ -16,7 +16,7 @@ from wsgiref.handlers import format_date_time
 
 import attrs
 
-from dynamo.api.server.conditional import PreconditionFailed, applies, evaluate, parse_range
+from dynamo.api.server.conditional import applies, evaluate, parse_range
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
 from dynamo.api.write_headers import stored_headers
@@ -25,7 +25,7 @@ from dynamo.coordinator.requests import ReadResult
 from dynamo.coordinator.secrets.encryption import KEY_META
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import Version
-from dynamo.errors import MissingChunks, QuorumNotMet
+from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
 
 UNTYPED = "application/octet-stream"
 

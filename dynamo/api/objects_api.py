@@ -34,6 +34,7 @@ from dynamo.api.parameters import (
     REPLICAS_MAX,
     WRITE_OPTIONS,
     read_attempt,
+    read_condition,
     read_count,
     read_options,
     read_query,
@@ -184,6 +185,7 @@ class ObjectsApi:
             upload,
             context=context,
             options=options,
+            condition=read_condition(request, name, path),
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
@@ -205,6 +207,7 @@ class ObjectsApi:
             path,
             context=context,
             options=options,
+            condition=read_condition(request, name, path),
             attempt=read_attempt(request),
             left=request.has_client_left,
         )

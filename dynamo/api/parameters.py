@@ -10,12 +10,14 @@ from __future__ import annotations
 import hashlib
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Literal
 from urllib.parse import unquote_to_bytes
 
+from dynamo.api.server.conditional import is_tag_list, write_condition
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import Attempt, RequestOptions
+from dynamo.core.versions.conditions import Condition
 from dynamo.core.versions.record import RETRY_KEY_BYTES
 from dynamo.errors import BadRequest, NotOffered
 
@@ -96,14 +98,33 @@ def read_count(name: str, text: str, most: int) -> int:
     return int(text)
 
 
-def refuse_conditional_write(fields: Mapping[bytes, bytes]) -> None:
-    """Refuse a write with a condition (`If-Match`) or for a part of a file (`Content-Range`).
+def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
+    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None."""
+    fields = request.head.fields
+    if b"if-match" not in fields and b"if-none-match" not in fields:
+        return None
+    given = [request.header(name) for name in (b"if-match", b"if-none-match")]
+    tags = [each for each in given if each is not None and each.strip() != "*"]
+    if not all(map(is_tag_list, tags)):
+        raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
+    if b"x-dynamo-context" in fields:
+        raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
+    if tags:
+        request.access.require("read", bucket, key)  # The answer tells something of the content.
+    return write_condition(given[0], given[1])
 
-    Neither is supported, and a client that relied on an ignored condition would lose data.
+
+def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: Container[bytes]) -> None:
+    """Refuse a write with a condition that is not `heeded`, or for a part of a file.
+
+    A client that relied on an ignored condition would lose data.
     """
     for name in _CONDITIONS:
-        if name in fields:
-            raise NotOffered("Conditional writes are not supported. Send X-Dynamo-Context instead.")
+        if name in fields and name not in heeded:
+            raise NotOffered(
+                "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "
+                "If-Match and If-None-Match."
+            )
     if b"content-range" in fields:
         raise BadRequest("bad_header", "A part of a file cannot be written (Content-Range).")
 
@@ -116,11 +137,13 @@ def read_attempt(request: Request) -> Attempt | None:
     and number the attempts in `amz-sdk-request`.
     """
     fields = request.head.fields
-    first = False
+    first = is_retry = False
     key = fields.get(b"idempotency-key")
     if key is None:
         key = fields.get(b"amz-sdk-invocation-id")
-        first = b"attempt=1;" in fields.get(b"amz-sdk-request", b"") + b";"
+        told = fields.get(b"amz-sdk-request", b"")
+        first = b"attempt=1;" in told + b";"
+        is_retry = not first and b"attempt=" in told
     if key is None:
         return None
     if not 0 < len(key) <= RETRY_KEY_CHARS_MAX:
@@ -128,7 +151,7 @@ def read_attempt(request: Request) -> Attempt | None:
             "bad_header", f"An Idempotency-Key must have 1 to {RETRY_KEY_CHARS_MAX} characters."
         )
     asked = b"%b %b" % (request.head.method, key)
-    return Attempt(hashlib.blake2b(asked, digest_size=RETRY_KEY_BYTES).digest(), first)
+    return Attempt(hashlib.blake2b(asked, digest_size=RETRY_KEY_BYTES).digest(), first, is_retry)
 
 
 def _quorum_size(given: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:

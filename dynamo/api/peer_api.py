@@ -38,14 +38,12 @@ from dynamo.wire.error_codec import encode_error
 from dynamo.wire.first_release import Coordinate
 from dynamo.wire.gossip_codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.wire.node_info import NodeInfo
+from dynamo.wire.proposal_messages import Accept, Prepare
 from dynamo.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 
 BATCH_BYTES_MAX = 16 * 1024 * 1024
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-CARRIERS = (
-    Coordinate,
-    peer_messages.Merge,
-)
+CARRIERS = (Accept, Coordinate, peer_messages.Merge)
 """Requests that carry records. One that arrives very late could bring back a deleted file, so these
 are checked against the request fences."""
 BY_RING = (
@@ -54,10 +52,18 @@ BY_RING = (
     peer_messages.Reserve,
     peer_messages.Scan,
     peer_messages.StampRead,
+    Prepare,
 )
 """Requests whose result depends on who owns a key. Both nodes must use compatible layouts."""
 FOREGROUND: frozenset[type] = frozenset(
-    (peer_messages.Read, peer_messages.Merge, peer_messages.Reserve, peer_messages.StampRead)
+    (
+        peer_messages.Read,
+        peer_messages.Merge,
+        peer_messages.Reserve,
+        peer_messages.StampRead,
+        Prepare,
+        Accept,
+    )
 )
 """Requests that a client of another node waits for. A merge can also be a hinted handoff, which no
 client waits for. It counts as well, because it uses the same disk."""

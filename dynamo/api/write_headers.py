@@ -4,7 +4,8 @@
                                      Content-Disposition, Cache-Control, Expires, X-Dynamo-Meta-*
     checked against the body         Content-MD5, X-Dynamo-SHA256, Content-Digest, Repr-Digest,
                                      Digest, X-Amz-Content-SHA256, X-Amz-Checksum-SHA256
-    refused                          conditions, parts of a file, any other Content-* and
+    checked against the file         If-Match, If-None-Match
+    refused                          other conditions, parts of a file, any other Content-* and
                                      X-Dynamo-*, and what other stores offer: copying, access
                                      lists, expiry, …
 
@@ -86,7 +87,7 @@ _CHECKED = frozenset(
 )
 FILE = frozenset((*STORED, *_CHECKED, META_PREFIX))
 """Headers that have an effect on a file that is part of a form."""
-CONTEXT = frozenset((b"x-dynamo-context",))
+CONTEXT = frozenset((b"x-dynamo-context", b"if-match", b"if-none-match"))
 """Headers that have an effect on the DELETE of a file."""
 PUT = FILE | CONTEXT
 """Headers that have an effect on the PUT of a file."""
@@ -110,7 +111,7 @@ def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
     `heeded` has the headers that do have an effect on this request. To ignore the others is not
     safe. An ignored condition loses data, and an ignored Content-Encoding makes a file unreadable.
     """
-    refuse_conditional_write(fields)
+    refuse_conditional_write(fields, heeded)
     for name in _demands(tuple(fields)):
         if name not in heeded:
             _refuse(name, fields[name], heeded)

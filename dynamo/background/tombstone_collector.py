@@ -9,6 +9,9 @@ The attempt ends if a member is down, holds another version of the key, or has s
 it meanwhile. It is made again later. If a crash leaves the tombstone on some owners only,
 anti-entropy copies it back to the others.
 
+In a bucket that keeps the latest version, the first round only settles a tombstone, and a second
+one deletes it (`dynamo.storage.records.purge.needs_settling`).
+
 The same requests shorten contexts that have grown long. Once no older version is left, a record
 needs only the context entries of its live versions.
 """
@@ -35,6 +38,7 @@ from dynamo.log import make_logger
 from dynamo.replica.tombstone_responder import ring_of
 from dynamo.storage.disk.engine import View
 from dynamo.storage.records import tombstone_index
+from dynamo.storage.records.key_index import index_row
 from dynamo.storage.records.record_rows import load_owned
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.state.node_state import BucketTable
@@ -98,7 +102,9 @@ class TombstoneCollector:
         if not batch:
             return False
         try:
-            return await self._purge_everywhere(names, batch) > 0
+            gone = await self._purge_everywhere(names, batch)
+            settled = self._settled(batch)
+            return gone + (await self._purge_everywhere(names, settled) if settled else 0) > 0
         except DynamoError as error:
             self._note(str(error))
             return False
@@ -131,8 +137,7 @@ class TombstoneCollector:
         """Return the next tombstones of keys whose first owner is this node."""
         ring, view, found = self.view.ring, self.records.engine.view(), []
         after, self._after = self._after, b""
-        # A client may still repeat a write that is younger than this.
-        remembered = (int(self.wall_clock() * 1000) - RETRIED_MS) << LOGICAL_BITS
+        remembered = self._remembered()
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
             if bucket_id in self.buckets.by_id:
                 partition = ring.partition(bucket_id, key)
@@ -143,6 +148,20 @@ class TombstoneCollector:
                 self._after = where
                 break
         return found
+
+    def _remembered(self) -> int:
+        """Return the stamp from which on a client may still repeat a write."""
+        return (int(self.wall_clock() * 1000) - RETRIED_MS) << LOGICAL_BITS
+
+    def _settled(self, batch: list[PurgeCandidate]) -> list[PurgeCandidate]:
+        """Return the tombstones that a first round has settled. They go in a second one."""
+        view, remembered = self.records.engine.view(), self._remembered()
+        return [
+            grave
+            for bucket_id, key, mark in batch
+            for grave in _grave(view, index_row(bucket_id, key), bucket_id, key, remembered)
+            if grave[2] != mark
+        ]
 
     async def _purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
         """Send the four requests to all members. Return how many tombstones left this disk."""

@@ -21,6 +21,8 @@ import msgspec
 from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.coordinator.buckets.bucket_closing import BucketClosing
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
+from dynamo.coordinator.conditional.conditional_writes import ConditionalOrder, ConditionalWriter
+from dynamo.coordinator.conditional.write_back import WriteBack
 from dynamo.coordinator.contents import FileContents
 from dynamo.coordinator.listing import Lister
 from dynamo.coordinator.preference_cache import PreferenceCache
@@ -39,9 +41,10 @@ from dynamo.coordinator.requests import (
     WriteResult,
     resolve_options,
     stays,
+    to_the_end,
 )
 from dynamo.coordinator.secrets.encryption import Encryption
-from dynamo.coordinator.uploads import BodyTransfer
+from dynamo.coordinator.uploads import INLINE_MAX, BodyTransfer
 from dynamo.coordinator.versioning.file_counts import FileCounts
 from dynamo.coordinator.versioning.file_versions import FileVersions
 from dynamo.coordinator.versioning.version_writer import VersionWriter
@@ -49,6 +52,7 @@ from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.bucket import Bucket, BucketProperties
+from dynamo.core.versions.conditions import Condition
 from dynamo.core.versions.file_versions import (
     NULL,
     make_delete_marker,
@@ -56,7 +60,8 @@ from dynamo.core.versions.file_versions import (
     versioning_of,
 )
 from dynamo.core.versions.parts import Part
-from dynamo.core.versions.record import EMPTY, Context, Record, Version
+from dynamo.core.versions.proposals import Proposal
+from dynamo.core.versions.record import EMPTY, RETRY_KEY_BYTES, Context, Record, Version
 from dynamo.errors import (
     BucketFull,
     BucketLocked,
@@ -69,6 +74,8 @@ from dynamo.errors import (
 from dynamo.interfaces import ClusterView
 from dynamo.wire import peer_messages
 from dynamo.wire.context_token import ContextTokens
+
+STRICT = RequestOptions(quorum="strict")
 
 WRITING = ("write", "delete")
 """Operations that have to reach both rings while the ring changes."""
@@ -102,6 +109,8 @@ class Coordinator:
     version_writer: VersionWriter = attrs.field(init=False)
     closing: BucketClosing = attrs.field(init=False)
     file_counts: FileCounts = attrs.field(init=False)
+    write_back: WriteBack = attrs.field(init=False)
+    conditional: ConditionalWriter = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         writer, rng = self.writer, self.bodies.rng
@@ -110,7 +119,11 @@ class Coordinator:
         )
         self.closing = BucketClosing(self.buckets, self.reader.clock, rng)
         self.file_counts = FileCounts(self.list_versions, self.reader.clock)
-        self.versions = FileVersions(self.lister, writer.hybrid, writer.wall_ms, rng)
+        self.write_back = WriteBack(writer.replication, self.preferences, writer.wall_ms)
+        self.versions = FileVersions(
+            self.lister, writer.hybrid, writer.wall_ms, rng, self.write_back
+        )
+        self.conditional = ConditionalWriter(writer, self.versions, self.write_back, rng)
         self.version_writer = VersionWriter(self.versions, writer, self._delete)
 
     async def create_bucket(
@@ -206,7 +219,7 @@ class Coordinator:
                 delimiter="",
                 start_after=("", ""),
                 limit=1,
-                options=RequestOptions(quorum="strict"),
+                options=STRICT,
             )
             if page.versions:
                 raise refusal
@@ -243,6 +256,7 @@ class Coordinator:
         context: Context | None = None,
         options: RequestOptions,
         expect: Literal["any", "absent", "present"] = "any",
+        condition: Condition | None = None,
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
     ) -> WriteResult:
@@ -253,14 +267,20 @@ class Coordinator:
         nothing.
 
         If `expect` is "absent" or "present", a read quorum is asked first. This raises `FileExists`
-        or `NoSuchFile` if the file is not as expected. Also raises `NoSuchBucket`, `TooLarge`,
-        `QuorumNotMet`, `StorageFull` and `BadRequest("digest_mismatch")`.
+        or `NoSuchFile` if the file is not as expected, but two writes at once may both pass. A
+        `condition` is exact, and takes the place of the context (`ConditionalWriter`). Also raises
+        `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull` and
+        `BadRequest("digest_mismatch")`.
         """
         found, terms = await self._resolve_request(bucket, options, "write")
         await self._require_room(found, key, upload, upload.body.length or 1, attempt)
         raw, revision = key.encode(), self.view.revision
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
+        if condition is not None:
+            asked = self._conditional_order(found, key, options, condition, attempt, left)
+            length = upload.body.length
+            await self.conditional.check(asked, is_large=length is None or length > INLINE_MAX)
         preference = self.preferences.preference_list(found.bucket_id, raw, terms.n, terms.strict)
         # If W nodes cannot be reached, refuse now, before the client has sent the whole body.
         for half in preference.by_ring:
@@ -268,7 +288,7 @@ class Coordinator:
                 gone = ", ".join(half.missed)
                 raise QuorumNotMet("write", 0, terms.w, f"down: {gone}")
         names, needed = preference.names, preference.quorums(terms.w)
-        write = self.bodies.write_id(attempt)
+        write = self.bodies.write_id(attempt) if condition is None else asked.write
         draft = await self.contents.receive(upload, found, names, needed, write)
         try:
             if upload.body.length is None:
@@ -286,7 +306,10 @@ class Coordinator:
                 attempt=attempt,
                 left=left,
             )
-            written = await self._store(found, key, order)
+            if condition is None:
+                written = await self._store(found, key, order)
+            else:
+                written = await to_the_end(self.conditional.write(asked, draft))
             if written.is_repeated:
                 self.bodies.discard(names, draft)  # The earlier try has stored its own chunks.
         except BaseException:
@@ -294,6 +317,35 @@ class Coordinator:
             raise
         await self.closing.require_open(found)
         return written
+
+    def _conditional_order(
+        self,
+        bucket: Bucket,
+        key: str,
+        options: RequestOptions,
+        condition: Condition,
+        attempt: Attempt | None,
+        left: Callable[[], bool],
+    ) -> ConditionalOrder:
+        def settings() -> tuple[Bucket, QuorumOptions]:
+            latest = self._latest_of(bucket)
+            return latest, self.terms(latest, options, "write")
+
+        # With an id of this length, records remember the request after its version is replaced.
+        attempt = attempt or Attempt(self.bodies.rng.randbytes(RETRY_KEY_BYTES), first=True)
+        return ConditionalOrder(
+            settings=settings, key=key, condition=condition, attempt=attempt, left=left
+        )
+
+    async def close_proposal(self, proposal: Proposal) -> int:
+        """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
+        table = self.buckets.buckets
+        bucket = table.by_id.get(proposal.bucket_id)
+        if bucket is None and proposal.bucket_id not in table.gone:
+            raise NotReady("This node does not know the bucket of a proposal yet.")
+        if bucket is None or bucket.properties.conflicts != "latest":
+            return proposal.ballot
+        return await self.conditional.close(proposal, self.terms(bucket, STRICT, "write"))
 
     def _latest_of(self, bucket: Bucket) -> Bucket:
         """Return what this node knows of the same generation of a bucket now."""
@@ -334,18 +386,23 @@ class Coordinator:
         context: Context | None = None,
         options: RequestOptions,
         expect: Literal["any", "present"] = "any",
+        condition: Condition | None = None,
         version_id: str = "",
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
     ) -> WriteResult:
         """Delete the versions that `context` has seen.
 
-        With None, delete all versions that a read shows. `expect` is as in `put`.
+        With None, delete all versions that a read shows. `expect` and `condition` are as in `put`.
 
         In a bucket that keeps all versions, add a delete marker instead. With a `version_id`,
         delete that version for good.
         """
         found, terms = await self._resolve_request(bucket, options, "delete")
+        if condition is not None:
+            asked = self._conditional_order(found, key, options, condition, attempt, left)
+            await self.conditional.check(asked, is_large=False)
+            return await to_the_end(self.conditional.write(asked, None))
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
         order = WriteOrder(
@@ -424,7 +481,14 @@ class Coordinator:
         """Read the record of a version, or of the file itself if `version_id` is empty."""
         raw = record_key(key, version_id or NULL).encode()
         answers = await self.reader.read(bucket.bucket_id, raw, terms, True)
-        self.repairer.repair(bucket.bucket_id, raw, answers, terms, since)
+        are_equal, place = answers.are_equal, (bucket.bucket_id, raw)
+        if terms.is_exact and not (are_equal and self.view.second_ring is None):
+            sent = await self.write_back.confirm(
+                place, answers.record, answers.records, terms, since
+            )
+            are_equal = are_equal or bool(sent)
+        if not are_equal:
+            self.repairer.repair(*place, answers, terms, since)
         return ReadResult(
             bucket=bucket,
             key=key,

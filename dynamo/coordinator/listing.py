@@ -270,6 +270,10 @@ class NodeScan:
         """Return True if the node's next key is not known yet."""
         return not self.entries and not self._done
 
+    def has_next(self, key: bytes) -> bool:
+        """Return True if this is the node's next key."""
+        return bool(self.entries) and self.entries[0][0] == key
+
     async def fetch(self) -> None:
         """Fetch the next keys.
 
@@ -318,6 +322,9 @@ class MergedScan:
     read: Callable[[bytes], Coroutine[Any, Any, Record]]
     """Reads a key whose record is corrupt on one of the nodes."""
 
+    copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
+    """If this is a list, it gets each key with its merged record and the record of each node."""
+
     _read_alone: dict[bytes, Record | Failure] = attrs.field(factory=dict)
     """The last results of `read`, by key, and all its failures."""
 
@@ -334,6 +341,8 @@ class MergedScan:
             return None
         key = min(heads)
         record, is_corrupt = EMPTY, False
+        if self.copies is not None:
+            held = {s.node: s.entries[0][1] for s in self.scans if s.has_next(key)}
         for scan in self.scans:
             if scan.entries and scan.entries[0][0] == key:
                 _, known = scan.entries.popleft()
@@ -344,7 +353,11 @@ class MergedScan:
                 is_corrupt = is_corrupt or key in scan.corrupt
         if is_corrupt:
             record = await self._read_corrupt(key)
-        return key, record.newest() if self.latest else record
+        if self.latest:
+            record = record.newest()
+        if self.copies is not None and record is not UNREADABLE:
+            self.copies.append((key, record, held))
+        return key, record
 
     async def _read_corrupt(self, key: bytes) -> Record:
         """Return the record of a key that is corrupt on one of the nodes."""

@@ -55,9 +55,6 @@ class ReadRepair:
         `since` is the moment at which the read began, from `GracePeriods.enter`.
         """
         record = answers.record
-        records = answers.records.values()
-        if all(known is record or known.has_same_versions(record) for known in records):
-            return
         if any(version.stripped for version in record.versions):
             return  # The read did not need the contents, and fetching them would cost too much.
         owners = self.preferences.preference_list(bucket_id, key, terms.kept, terms.strict).owners

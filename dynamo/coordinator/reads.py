@@ -56,6 +56,15 @@ class ReplicaAnswers:
     records: Mapping[str, Record]
     """The record that each node sent."""
 
+    @property
+    def are_equal(self) -> bool:
+        """Return True if no node lacks anything that another one has."""
+        record = self.record
+        for known in self.records.values():
+            if known is not record and not known.has_same_versions(record):
+                return False
+        return True
+
 
 @attrs.define(eq=False)
 class ReadCoordinator:

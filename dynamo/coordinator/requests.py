@@ -188,6 +188,8 @@ class Attempt:
     """The id that all tries of the request share, `RETRY_KEY_BYTES` long."""
     first: bool = False
     """True if the client says that this is its first try, so no earlier answer is looked for."""
+    is_retry: bool = False
+    """True if the client says that it has tried before. Many clients say neither."""
 
 
 def stays() -> bool:
@@ -267,6 +269,11 @@ class QuorumOptions:
     """True if the bucket keeps only the newest version (`conflicts: latest`), no siblings."""
     timeout: float
     """Seconds until the request fails."""
+    copies: int = 0
+    """The copies that the bucket asks for, even if the ring has fewer members."""
+    is_exact: bool = False
+    """True if the bucket and the request rely on majorities of the owners alone. Reads and writes
+    of a file then have one order that explains all answers, and writes may have conditions."""
 
     @property
     def listed(self) -> int:
@@ -310,11 +317,21 @@ def resolve_options(
     n = min(options.n or properties.n or defaults.n, members)
     _check(options, n)
     quorum = options.quorum or properties.quorum or defaults.quorum
+    copies = properties.n or defaults.n
+    r, w = (
+        _count(options.r, properties.r, defaults.r, n),
+        _count(options.w, properties.w, defaults.w, n),
+    )
+    counts = (r if operation == "read" else w, _count(None, properties.w, defaults.w, n))
+    is_strict = quorum == "strict" == (properties.quorum or defaults.quorum)
+    is_exact = is_strict and n == min(copies, members) and min(counts) >= majority(n)
     return QuorumOptions(
         n=n,
-        kept=min(n, properties.n or defaults.n),
-        r=_count(options.r, properties.r, defaults.r, n),
-        w=_count(options.w, properties.w, defaults.w, n),
+        kept=min(n, copies),
+        r=r,
+        w=w,
+        copies=copies,
+        is_exact=is_exact and properties.conflicts == "latest",
         strict=quorum == "strict",
         keeps_latest=properties.conflicts == "latest",
         timeout=min(options.timeout or defaults.timeout, defaults.timeout),

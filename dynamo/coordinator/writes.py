@@ -41,7 +41,7 @@ from dynamo.coordinator.stamp_inquiries import StampInquiries, find_audience
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions import isolated_writes
 from dynamo.core.versions.hybrid_clock import HybridClock
-from dynamo.core.versions.record import EMPTY, REPLACED_MAX, Record
+from dynamo.core.versions.record import EMPTY, Record
 from dynamo.core.versions.size_limits import VERSIONS_MAX, VERSIONS_NOTED, check_growth
 from dynamo.errors import (
     DynamoError,
@@ -53,7 +53,7 @@ from dynamo.errors import (
 )
 from dynamo.log import make_logger
 from dynamo.replica.timeout_queue import TimeoutQueue
-from dynamo.storage.records.dot_reservations import Disowned, DotReserver
+from dynamo.storage.state.dot_reservations import Disowned, DotReserver
 from dynamo.wire import peer_messages
 from dynamo.wire.peer_messages import Reserve, ReserveReply
 
@@ -183,9 +183,8 @@ class WriteCoordinator:
         if isinstance(found, WriteResult):
             return found
         node, reserved = found
-        known, took = reserved.record.replaced, self.clock.seconds() - began
-        may_be_repeated = order.attempt is not None and took > RETRIED_S
-        if may_be_repeated and len(known) >= REPLACED_MAX and min(known.values()) > stamp:
+        may_be_repeated = order.attempt is not None and self.clock.seconds() - began > RETRIED_S
+        if may_be_repeated and reserved.record.may_have_forgotten(stamp):
             # The file remembers only newer writes, and may have forgotten another try of this one.
             raise NotReady("The file was written too often since this request began. Try again.")
         return await self._publish(order, preference, stamp, since, node, reserved)

@@ -14,6 +14,7 @@ from dynamo.api.node_metrics import crowded
 from dynamo.background.housekeeping import BucketCleanup, ChunkSweep, IndexMaintenance
 from dynamo.background.index_retention import IndexRetention
 from dynamo.background.lifecycle import LOOKS_A_DAY, Lifecycle
+from dynamo.background.old_proposals import OldProposals
 from dynamo.background.packing import Packing
 from dynamo.background.rebalance.cleanup import Cleanup
 from dynamo.background.rebalance.disk_recovery import DiskRecovery
@@ -30,9 +31,11 @@ from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.versioning.file_expiry import FileExpiry
 from dynamo.core.layout.data_requirements import TransferReport
 from dynamo.core.repair.progress import RecoveryProgress
+from dynamo.core.versions.actors import random_epoch
 from dynamo.interfaces import Liveness
 from dynamo.node.parts import NodeParts
 from dynamo.replica.batch_queue import BatchQueue
+from dynamo.replica.take_over import ProposalTakeOver
 from dynamo.storage.records.record_store import RecordStore
 
 LOOK_S = 1.0
@@ -52,6 +55,9 @@ PACK_S = 60.0
 
 REAP_S = 2.0
 """Seconds until the tombstone collector tries again."""
+
+PROPOSALS_S = 10.0
+"""Seconds between two looks for proposals of conditional writes that nobody has completed."""
 
 LOCAL = frozenset(("census", "sweep", "packing", "retention"))
 """The tasks that only need this node's own disk."""
@@ -75,9 +81,11 @@ class BackgroundTasks:
             reactor, self.admission, lambda: crowded(records.committer, view, filled)
         )
         context = RepairContext(view, parts.tree_responder, parts.grace)
-        puller = PartitionPuller(context, parts.refilling, reactor)
+        take_over = partial(ProposalTakeOver, view, parts.acceptor, merkle_index.copies_of, reactor)
+        self._spreading_votes = take_over()
+        puller = PartitionPuller(context, parts.refilling, reactor, take_over())
         self.disk_recovery = DiskRecovery(puller, parts.node_state)
-        puller = PartitionPuller(context, RecoveryProgress(view.name), reactor, moves=True)
+        puller = PartitionPuller(context, RecoveryProgress(view.name), reactor, take_over(), True)
         self.transfer = OwnershipTransfer(
             puller,
             HintTransfer(context, reactor),
@@ -109,6 +117,11 @@ class BackgroundTasks:
         dice = random.Random(rng.randbytes(16))
         self.tombstone_collector = TombstoneCollector(
             view, records, buckets, merkle_index.copies_of, reactor, dice, parts.agreed_clock
+        )
+        self.old_proposals = OldProposals(
+            parts.acceptor,
+            coordinator.close_proposal,
+            lambda: parts.node_state.start_actor_epoch(random_epoch(dice), refill=True),
         )
         self._lifecycle = _build_lifecycle(parts, coordinator)
 
@@ -148,15 +161,26 @@ class BackgroundTasks:
 
     async def _compare(self) -> bool:
         """Do a step of anti-entropy. Return True if there is more to do now."""
+        has_votes = not self._buckets.spreading or await self._take_votes()
         if await self.anti_entropy.step():
             return True
-        if self._buckets.spreading:
+        if self._buckets.spreading and has_votes:
             await self._new_owners.settle()
         return False
+
+    async def _take_votes(self) -> bool:
+        """Copy the votes of all members that are up, because this node may own more files now.
+
+        Return False if one of them has failed.
+        """
+        view = self._view
+        others = [m.name for m in view.ring.members if m.name != view.name]
+        return not await self._spreading_votes.take(filter(view.is_healthy, others))
 
     def _copies_changed(self, bucket_id: bytes) -> None:
         """Bring the files of a bucket to its new owners, without waiting for the next round."""
         self._new_owners.copies_changed(bucket_id)
+        self._spreading_votes.begin_anew()
         self.anti_entropy.compare_soon()
         self.runner.wake("antientropy")
 
@@ -188,6 +212,7 @@ class BackgroundTasks:
             ("lifecycle", self._lifecycle, expire_s),
         ):
             yield Task(name, work.step, idle_s=idle_s, busy_s=0.01, progress=work.progress)
+        yield Task("proposals", self.old_proposals.step, idle_s=PROPOSALS_S, busy_s=0.01)
 
     def moving(self) -> TransferReport:
         """Return how far this node is with copying the data that it will own."""

@@ -72,6 +72,7 @@ from dynamo.node.wiring import (
     build_keys,
     build_s3,
 )
+from dynamo.replica.acceptor import Acceptor
 from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.http_client import peer_client
 from dynamo.replica.local import LocalReplica
@@ -84,11 +85,11 @@ from dynamo.storage.disk.disk import LocalDisk, OpenDisk
 from dynamo.storage.disk.files import remedy
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.worker_threads import Run, run_here
-from dynamo.storage.records.dot_reservations import DotReserver
 from dynamo.storage.records.hints import HintStore
 from dynamo.storage.records.key_index import KeyIndex
 from dynamo.storage.records.merkle_index import MerkleIndex
 from dynamo.storage.records.record_store import RecordStore
+from dynamo.storage.state.dot_reservations import DotReserver
 from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import BucketTable, NodeState
 from dynamo.storage.state.protocol_store import ProtocolStore
@@ -348,6 +349,8 @@ class Node(Service):
         )
         admission = AdmissionControl(config.limits.background_latency)
         read_dependencies, tree_responder, reserver = self._build_replica(grace, admission)
+        self.acceptor = Acceptor(self.records, view, read_dependencies.lacks_data)
+        self.local.handlers.update(self.acceptor.handlers())
         return NodeParts(
             config=config,
             defaults=self.defaults,
@@ -368,6 +371,7 @@ class Node(Service):
             tree_responder=tree_responder,
             tombstone_responder=self.tombstone_responder,
             reserver=reserver,
+            acceptor=self.acceptor,
             upkeep=self.upkeep,
             local=self.local,
             ring_changes=self.changing,

@@ -17,13 +17,14 @@ from dynamo.core.events.happenings import Tell
 from dynamo.core.repair.progress import RecoveryProgress
 from dynamo.interfaces import RingChangeControl
 from dynamo.node.upkeep import Upkeep
+from dynamo.replica.acceptor import Acceptor
 from dynamo.replica.local import LocalReplica
 from dynamo.replica.read_dependencies import ReadDependencies
 from dynamo.replica.tombstone_responder import TombstoneResponder
 from dynamo.replica.tree_responder import TreeResponder
-from dynamo.storage.records.dot_reservations import DotReserver
 from dynamo.storage.records.merkle_index import MerkleIndex
 from dynamo.storage.records.record_store import RecordStore
+from dynamo.storage.state.dot_reservations import DotReserver
 from dynamo.storage.state.node_state import BucketTable, NodeState
 
 
@@ -68,6 +69,7 @@ class NodeParts:
     tree_responder: TreeResponder
     tombstone_responder: TombstoneResponder
     reserver: DotReserver
+    acceptor: Acceptor
     upkeep: Upkeep
     local: LocalReplica
     ring_changes: RingChangeControl

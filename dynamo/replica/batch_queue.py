@@ -24,6 +24,7 @@ from dynamo.errors import Overloaded, PeerBroke
 from dynamo.wire.error_codec import AGAIN, decode_error
 from dynamo.wire.first_release import Coordinate
 from dynamo.wire.peer_messages import ErrorReply, Merge, PeerReply, PeerRequest
+from dynamo.wire.proposal_messages import Accept
 
 OPS_MAX = 256
 BYTES_MAX = 4 * 1024 * 1024
@@ -234,4 +235,6 @@ def weight(op: Request) -> int:
     """Return about how many bytes a request has on the wire. Only writes carry much data."""
     if isinstance(op, Coordinate) and op.draft is not None:
         return 100 + len(op.key) + size_of(Record({}, (op.draft.version("", 0, 0),)))
+    if type(op) is Accept:
+        return 100 + len(op.proposal.key) + size_of(op.proposal.record)
     return 100 + len(op.key) + size_of(op.record) if isinstance(op, Merge) else 100

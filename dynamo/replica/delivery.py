@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -15,6 +16,7 @@ from dynamo.wire import peer_messages
 ASK_MAX = 1000
 """Chunks that one request asks about."""
 
+T = TypeVar("T")
 Fetch = Callable[[bytes], Awaitable[bytes]]
 
 
@@ -66,16 +68,21 @@ async def deliver_record(view: ClusterView, target: Replica, merge: peer_message
     Return what `target` knows of the key now. That is nothing if it knows that the bucket was
     deleted. Raises the errors of the target, or `MissingChunks` if no member has the chunks.
     """
+    reply = await with_chunks(view, target, lambda: target.call(merge))
+    assert isinstance(reply, peer_messages.MergeReply)
+    return reply.context
+
+
+async def with_chunks(view: ClusterView, target: Replica, store: Callable[[], Awaitable[T]]) -> T:
+    """Return the result of `store`. If `target` lacks chunks for it, bring them and try again."""
     try:
-        reply = await target.call(merge)
+        return await store()
     except MissingChunks as error:
         holders = [view.replica(view.name), *other_members(view, target.name)]
         await send_missing_chunks(
             target, error.digests, lambda digest: fetch_chunk(digest, holders)
         )
-        reply = await target.call(merge)
-    assert isinstance(reply, peer_messages.MergeReply)
-    return reply.context
+    return await store()
 
 
 async def deliver_to_owners(view: ClusterView, copies: int, merge: peer_messages.Merge) -> None:

@@ -20,12 +20,13 @@ from dynamo.interfaces import ClusterView
 from dynamo.replica.read_dependencies import ReadDependencies
 from dynamo.replica.tree_responder import TreeResponder
 from dynamo.storage.disk.chunks import Chunks
-from dynamo.storage.records.dot_reservations import DotReserver
 from dynamo.storage.records.record_store import RecordStore
+from dynamo.storage.state.dot_reservations import DotReserver
 from dynamo.storage.state.node_state import BucketTable
 from dynamo.wire import error_codec, peer_messages
 from dynamo.wire.error_codec import AGAIN
 from dynamo.wire.peer_messages import PeerReply, PeerRequest, ReadReply, ReserveReply
+from dynamo.wire.proposal_messages import Promised
 
 Handler = Callable[[Any], Any]
 OneKey = peer_messages.Read | peer_messages.Inspect | peer_messages.StampRead
@@ -373,6 +374,8 @@ def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
     size = 0
     for reply in replies:
         each = size_of(reply.record) if isinstance(reply, ReadReply | ReserveReply) else 0
+        if type(reply) is Promised and reply.proposal is not None:
+            each = size_of(reply.proposal.record)
         if each and fit and size + each > REPLIES_BYTES_MAX:
             fit.append(AGAIN)
             continue

@@ -25,7 +25,8 @@ from dynamo.wire.peer_messages import (
     StampRead,
     StampReply,
 )
-from dynamo.wire.protocol import RESERVED_DOTS
+from dynamo.wire.proposal_messages import Accept, Prepare, TakeOver
+from dynamo.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
 
 SINCE: dict[type[PeerRequest], int] = {
     Reserve: RESERVED_DOTS,
@@ -34,6 +35,9 @@ SINCE: dict[type[PeerRequest], int] = {
     BucketSizes: RESERVED_DOTS,
     ChunksKeep: RESERVED_DOTS,
     StampRead: RESERVED_DOTS,
+    Prepare: CONDITIONAL_WRITES,
+    Accept: CONDITIONAL_WRITES,
+    TakeOver: CONDITIONAL_WRITES,
 }
 """The version that introduced each request that the first one does not have."""
 

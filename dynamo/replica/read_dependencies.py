@@ -72,6 +72,10 @@ class ReadDependencies:
         lacked = self._lacks(bucket_id, key)
         return _both(hinted, self._expected(lacked) if strict else self._there(lacked))
 
+    def lacks_data(self, bucket_id: bytes, key: bytes) -> bool:
+        """Return True if this node has lost what it held of a key, or does not have it yet."""
+        return not self._has_all and bool(self._expected(self._lacks(bucket_id, key)))
+
     def members_awaited_for_listing(
         self, bucket_id: bytes, strict: bool = False
     ) -> tuple[str, ...]:

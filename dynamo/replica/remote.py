@@ -27,7 +27,7 @@ from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.http_client import peer_url, secured_address
 from dynamo.replica.older_peers import SINCE, call_older
 from dynamo.replica.timeout_queue import TimeoutQueue
-from dynamo.wire import control_messages, first_release, node_info, peer_messages
+from dynamo.wire import control_messages, first_release, node_info, peer_messages, proposal_messages
 from dynamo.wire.member_certificates import certified_name
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
@@ -62,6 +62,9 @@ QUEUES: dict[type[PeerRequest], str] = {
     peer_messages.BucketForward: "pass",
     peer_messages.ChunksDiscard: "write",
     first_release.Coordinate: "forward",
+    proposal_messages.Prepare: "promise",
+    proposal_messages.Accept: "write",
+    proposal_messages.TakeOver: "agree",
 }
 """The queue that each kind of request waits in."""
 IN_FLIGHT = {
@@ -72,6 +75,7 @@ IN_FLIGHT = {
     "pull": 2,
     "reap": 1,
     "agree": 4,
+    "promise": 2,
     "write": 1,
     "pass": 4,
     "forward": 4,

@@ -45,6 +45,15 @@ from dynamo.wire.control_messages import StampQuestion as StampQuestion
 from dynamo.wire.control_messages import StampRead as StampRead
 from dynamo.wire.control_messages import StampReply as StampReply
 from dynamo.wire.first_release import BucketMake, Coordinate, CoordinateReply
+from dynamo.wire.proposal_messages import (
+    Accept,
+    Accepted,
+    Outbid,
+    Prepare,
+    Promised,
+    ProposalsReply,
+    TakeOver,
+)
 
 FORMAT = b"\x01"
 """First byte of a batch without an origin."""
@@ -398,6 +407,9 @@ AnyOp = (
     | LayoutPrepare
     | LayoutAccept
     | LayoutLearn
+    | Prepare
+    | Accept
+    | TakeOver
 )
 AnyReply = (
     ReadReply
@@ -417,6 +429,10 @@ AnyReply = (
     | TombstoneCheckReply
     | TombstoneDrainReply
     | LayoutReply
+    | Promised
+    | Accepted
+    | Outbid
+    | ProposalsReply
     | ErrorReply
 )
 

@@ -21,6 +21,7 @@ from dynamo.core.layout.layout import Layout
 from dynamo.core.layout.paxos import AcceptorState
 from dynamo.core.swim.member import MemberRecord
 from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.proposals import Proposal
 from dynamo.core.versions.record import Context, Record, Version
 from dynamo.errors import Corrupt
 
@@ -239,6 +240,7 @@ CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
 """Codecs for corrupt rows in the same tables."""
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")
+PROPOSAL: RowCodec[Proposal] = RowCodec(Proposal, "proposals")
 STATE: RowCodec[Bucket] = RowCodec(Bucket, "buckets")
 SIGHTING: RowCodec[MessageOrigin] = RowCodec(MessageOrigin, "meta")
 BUCKET: Codec[Bucket] = Codec(Bucket)

@@ -34,7 +34,7 @@ from dynamo.replica.tree_responder import TreeResponder
 from dynamo.storage.disk.chunks import digest_of
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.worker_threads import run_here
-from dynamo.storage.records.dot_reservations import DotReserver
+from dynamo.storage.state.dot_reservations import DotReserver
 from dynamo.storage.state.node_state import BucketTable, NodeState
 from dynamo.wire import peer_messages
 from dynamo.wire.node_info import NodeInfo

@@ -48,7 +48,7 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.storage.records.dot_reservations:DotReserver.reserve",
+                "dynamo.storage.state.dot_reservations:DotReserver.reserve",
                 "rest, made = known.without(seen, latest=latest), known.version_of(write)",
                 "rest, made = Record(join_contexts(known.context, seen)), known.version_of(write)",
             ),
@@ -78,7 +78,7 @@ MUTANTS = (
                 "if False:",
             ),
             Edit(
-                "dynamo.storage.records.dot_reservations:DotReserver.reserve",
+                "dynamo.storage.state.dot_reservations:DotReserver.reserve",
                 "if write in known.replaced:",
                 "if False:",
             ),

@@ -8,7 +8,7 @@ from typing import Any
 from dynamo.coordinator import requests
 from dynamo.coordinator.requests import Attempt
 from dynamo.errors import BadRequest, NotReady, QuorumNotMet, Replaced
-from dynamo.storage.records.dot_reservations import DotReserver
+from dynamo.storage.state.dot_reservations import DotReserver
 from dynamo.wire.peer_messages import ReserveReply
 from tests.mutants.probes import probe
 from tests.mutants.probes_of_buckets import PROBES

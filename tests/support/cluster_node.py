@@ -157,6 +157,10 @@ class ScriptedVersions:
     has_had_first_release: bool = False
     met: tuple[int, ...] = ()
 
+    @property
+    def oldest(self) -> int:
+        return max(SPEAKS[0], self.raised)
+
     def all_speak(self, version: int) -> bool:
         return version <= self.raised or not self.members_before(version)
 

@@ -37,6 +37,7 @@ from dynamo.errors import (
     MissingChunks,
     NoSuchBucket,
     NoSuchFile,
+    NotOffered,
     QuorumNotMet,
     Replaced,
     TooLarge,
@@ -157,11 +158,14 @@ class FakeCoordinator(Coordinator):
         context: Context | None = None,
         options: RequestOptions,
         expect: Literal["any", "absent", "present"] = "any",
+        condition: object = None,
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
     ) -> WriteResult:
         await self._enter("put", options)
         found = self._bucket(bucket)
+        if condition is not None:
+            raise NotOffered("This bucket takes no conditional writes.")
         self._check_presence(bucket, key, expect, attempt)
         draft = self._draft(await self._read(upload), upload)
         require_client(left)
@@ -191,6 +195,7 @@ class FakeCoordinator(Coordinator):
         context: Context | None = None,
         options: RequestOptions,
         expect: Literal["any", "present"] = "any",
+        condition: object = None,
         version_id: str = "",
         attempt: Attempt | None = None,
         left: Callable[[], bool] = stays,
@@ -198,6 +203,8 @@ class FakeCoordinator(Coordinator):
         assert not version_id, "no bucket here keeps all versions"
         await self._enter("delete", options)
         found = self._bucket(bucket)
+        if condition is not None:
+            raise NotOffered("This bucket takes no conditional writes.")
         self._check_presence(bucket, key, expect, attempt)
         require_client(left)
         return self._write(found, key, None, context)

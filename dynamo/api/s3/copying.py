@@ -11,6 +11,7 @@ from dynamo.api.object_response import timestamp
 from dynamo.api.s3.bodies import CheckedBody, SentDigests
 from dynamo.api.s3.call import S3Call, check_version_id
 from dynamo.api.s3.checksums import DEFAULT, checksum_type, read_algorithm
+from dynamo.api.s3.conditions import OF_WRITES
 from dynamo.api.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.retention.lifecycle import expiration_headers
@@ -253,6 +254,6 @@ def _is_replaced(call: S3Call, header: str) -> bool:
 def _refuse_unsupported(call: S3Call) -> None:
     """Raise `S3Error` for an unsupported header. Those about the source are supported."""
     fields = {n: v for n, v in call.fields.items() if not n.startswith(b"x-amz-copy-source")}
-    header = unsupported(fields, makes_object=True)
+    header = unsupported(fields, makes_object=True, heeded=OF_WRITES)
     if header is not None:
         raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")

@@ -14,6 +14,7 @@ import attrs
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.s3.call import S3Call, check_object_key
+from dynamo.api.s3.conditions import OF_DELETES, delete_condition
 from dynamo.api.s3.errors import S3Error, code_of
 from dynamo.api.s3.retention.object_lock import may_bypass, require_unlocked
 from dynamo.api.s3.store import READS, WRITES, S3Store, version_headers
@@ -47,8 +48,9 @@ class Deleted:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or one of its versions. It is no error if there is none."""
     call.request.access.require("write", call.bucket, call.key)
-    refuse_unsupported(call)
-    done = await _delete(store, call, call.key, call.version_id, bypass=may_bypass(call))
+    refuse_unsupported(call, heeded=OF_DELETES)
+    if_match, bypass = call.header("if-match"), may_bypass(call)
+    done = await _delete(store, call, call.key, call.version_id, if_match, bypass=bypass)
     headers = version_headers(done.marker_id or done.version_id)
     if done.marker_id:
         headers.append((b"X-Amz-Delete-Marker", b"true"))
@@ -56,14 +58,21 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 
 async def _delete(
-    store: S3Store, call: S3Call, key: str, version_id: str, *, bypass: bool
+    store: S3Store, call: S3Call, key: str, version_id: str, if_match: str | None, *, bypass: bool
 ) -> Deleted:
     left: Callable[[], bool] = call.request.has_client_left
     attempt = read_attempt(call.request)
+    if version_id and if_match is not None:
+        raise S3Error(
+            501,
+            "NotImplemented",
+            "A condition applies only to the current version. Leave out the id.",
+        )
     if not version_id:
+        condition = delete_condition(call, key, if_match)
         try:
             written = await store.coordinator.delete(
-                call.bucket, key, options=WRITES, attempt=attempt, left=left
+                call.bucket, key, options=WRITES, condition=condition, attempt=attempt, left=left
             )
         except Replaced:  # An earlier try deleted the object, and it was stored anew since.
             return Deleted()
@@ -146,8 +155,8 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
         if not child_text(each, "Key"):
             raise S3Error(400, "MalformedXML", "Each Object needs a Key.")
         require_only(each, "Key", "VersionId", "ETag", "Size", "LastModifiedTime")
-        if any(each.find(name) is not None for name in ("ETag", "Size", "LastModifiedTime")):
-            raise S3Error(501, "NotImplemented", "Conditions on a DELETE are not supported.")
+        if any(each.find(name) is not None for name in ("Size", "LastModifiedTime")):
+            raise S3Error(501, "NotImplemented", "The only condition on a DELETE is the ETag.")
     await store.coordinator.find_bucket(call.bucket)
     is_quiet, bypass = (child_text(root, "Quiet") or "").lower() == "true", may_bypass(call)
     missed: list[Exception] = []
@@ -181,7 +190,7 @@ async def _delete_one(
         call.request.access.require(action, call.bucket, key)
         if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
             raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-        done = await _delete(store, call, key, version_id, bypass=bypass)
+        done = await _delete(store, call, key, version_id, child_text(asked, "ETag"), bypass=bypass)
     except Exception as error:
         status, code = code_of(error)
         if code == "NoSuchBucket" or status == 500:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dynamo.api.server.conditional import PreconditionFailed, RangeNotSatisfiable
+from dynamo.api.server.conditional import RangeNotSatisfiable
 from dynamo.api.server.errors import MethodNotAllowed, status_of
 from dynamo.core.access.policy_conditions import PolicyError
 from dynamo.core.access.post_policy import BadFormPolicy
@@ -18,6 +18,7 @@ from dynamo.errors import (
     NoSuchBucket,
     NoSuchFile,
     NotOffered,
+    PreconditionFailed,
     SettingsFull,
     StorageFull,
     TooLarge,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Any
 
 import attrs
@@ -162,16 +162,19 @@ def _line(value: str) -> bytes:
     return value.encode().replace(b"\r", b" ").replace(b"\n", b" ").replace(b"\0", b" ")
 
 
-def unsupported(fields: Mapping[bytes, Any], *, makes_object: bool = False) -> str | None:
+def unsupported(
+    fields: Mapping[bytes, Any], *, makes_object: bool = False, heeded: Container[bytes] = ()
+) -> str | None:
     """Return a header that asks for something that this store does not do, or None.
 
     `makes_object` is True for a request that stores a new object, or that begins an upload of one.
+    `heeded` are the conditions that the operation supports.
     """
     for name, value in fields.items():
         if makes_object and name.startswith(_OF_NEW_OBJECTS):
             continue
         is_refused = name in _REFUSED or name.startswith(_REFUSED_PREFIXES)
-        if is_refused and (name, value) not in _HARMLESS:
+        if is_refused and name not in heeded and (name, value) not in _HARMLESS:
             return name.decode("latin-1")
     return None
 

@@ -6,11 +6,13 @@ import base64
 import binascii
 import hmac
 import re
+from collections.abc import Container
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.s3.bodies import CheckedBody, FramedBody, SentDigests
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
+from dynamo.api.s3.conditions import OF_WRITES, read_condition
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.store import WRITES, S3Store, stored_meta, unsupported
 from dynamo.api.server.request_body import read_all
@@ -48,7 +50,7 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     which is computed in any case. Without it, the client chooses. Raise `S3Error` for a header that
     asks for something that is not supported.
     """
-    refuse_unsupported(call, makes_object=not algorithm)
+    refuse_unsupported(call, makes_object=not algorithm, heeded=() if algorithm else OF_WRITES)
     content, claims = _content(call, needs_length=True), _claims(call)
     body = CheckedBody(content, claims, algorithm or _default(claims), store.aside)
     return Upload(
@@ -67,6 +69,7 @@ async def store_object(store: S3Store, call: S3Call, upload: Upload) -> WriteRes
         call.key,
         upload,
         options=WRITES,
+        condition=read_condition(call),
         attempt=read_attempt(call.request),
         left=call.request.has_client_left,
     )
@@ -109,12 +112,14 @@ async def read_document(
     return await read_all(CheckedBody(_content(call), claims, "", store.aside), limit)
 
 
-def refuse_unsupported(call: S3Call, *, makes_object: bool = False) -> None:
+def refuse_unsupported(
+    call: S3Call, *, makes_object: bool = False, heeded: Container[bytes] = ()
+) -> None:
     """Raise `S3Error` if a header asks for something that is not supported."""
     storage_class = call.header("x-amz-storage-class")
     if storage_class is not None and storage_class not in _STORAGE_CLASSES:
         raise S3Error(400, "InvalidStorageClass", "There is no such storage class.")
-    header = unsupported(call.fields, makes_object=makes_object)
+    header = unsupported(call.fields, makes_object=makes_object, heeded=heeded)
     if header is not None:
         raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")
 

@@ -11,10 +11,10 @@ from xml.sax.saxutils import escape
 
 from dynamo.api.access.credentials import WrongSignature
 from dynamo.api.s3.errors import DECLARATION, XML, S3Error, code_of
-from dynamo.api.server.conditional import PreconditionFailed, RangeNotSatisfiable
+from dynamo.api.server.conditional import RangeNotSatisfiable
 from dynamo.api.server.errors import Answer, NotForS3
 from dynamo.api.server.errors import answer_error as answer_in_json
-from dynamo.errors import NoSuchBucket, NoSuchFile
+from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 _UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")

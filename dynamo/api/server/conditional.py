@@ -1,4 +1,4 @@
-"""Conditional requests and byte ranges for GET and HEAD (RFC 9110 §13 and §14).
+"""Conditional requests, and byte ranges for GET and HEAD (RFC 9110 §13 and §14).
 
 `evaluate` checks `If-Match`, `If-None-Match` and their relatives with dates, in the order of
 §13.2.2. An ETag is the text of the header, with its quotes. Dates are compared in whole seconds, as
@@ -11,21 +11,18 @@ unit, gets the whole file, as §14.2 allows.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime
 from email.utils import parsedate_tz
 from typing import Literal
 
+from dynamo.core.versions.conditions import Condition, Refusal
+from dynamo.core.versions.record import Version
 from dynamo.errors import CallersFault
 
 _TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
 
 Outcome = Literal["serve", "not_modified", "failed"]
-
-
-class PreconditionFailed(CallersFault):
-    """An `If-Match` or `If-Unmodified-Since` that is not true for this file."""
-
-    code = "precondition_failed"
 
 
 def evaluate(
@@ -56,6 +53,34 @@ def evaluate(
         if limit is not None and modified_s <= limit:
             return "not_modified"
     return "serve"
+
+
+def write_condition(
+    if_match: str | None, if_none_match: str | None, shown: Callable[[str], str] = str
+) -> Condition | None:
+    """Return the condition that these headers put on a write, or None if there is neither.
+
+    `shown` turns the stored ETag of a version into the one that the client sees, without quotes.
+    """
+    if if_match is None and if_none_match is None:
+        return None
+
+    def condition(current: Version | None) -> Refusal | None:
+        if current is None:
+            return None if if_match is None else "missing"
+        etag = f'"{shown(current.etag)}"'
+        outcome = evaluate(etag, None, if_match=if_match, if_none_match=if_none_match)
+        return None if outcome == "serve" else "differs"
+
+    return condition
+
+
+def is_tag_list(header: str) -> bool:
+    """Return True if a header is `*` or a list of ETags in quotes."""
+    at = 0
+    while found := _TAG.match(header, at):
+        at = found.end()
+    return 0 < at == len(header)
 
 
 def strong_match(tag: str, etag: str) -> bool:

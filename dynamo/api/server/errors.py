@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.api.server.conditional import PreconditionFailed, RangeNotSatisfiable
+from dynamo.api.server.conditional import RangeNotSatisfiable
 from dynamo.errors import (
     AccessDenied,
     BadRequest,
@@ -34,6 +34,7 @@ from dynamo.errors import (
     NotOffered,
     Overloaded,
     PeerFault,
+    PreconditionFailed,
     Refused,
     Replaced,
     SettingsFull,

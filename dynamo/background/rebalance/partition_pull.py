@@ -4,9 +4,10 @@ This serves two tasks: `OwnershipTransfer` before the ring changes, and `DiskRec
 was lost. The work is a list of pairs, each of a partition and a member that holds it
 (`dynamo.core.repair.progress`).
 
-A round takes some partitions and compares the Merkle tree of each with that of one member. One
-request carries many roots. What differs is pulled: the keys, then their records in batches, then
-missing chunks. After one pass through the differences the pair is complete. Later writes need no
+A member first hands over its votes on conditional writes (`dynamo.replica.take_over`). A round then
+takes some partitions and compares the Merkle tree of each with that of one member. One request
+carries many roots. What differs is pulled: the keys, then their records in batches, then missing
+chunks. After one pass through the differences the pair is complete. Later writes need no
 second pass, because they reach this node like any write.
 
 A pause after each step bounds the rate. Members also say which share of their time background work
@@ -32,6 +33,7 @@ from dynamo.core.repair.progress import Pair, RecoveryProgress
 from dynamo.errors import DynamoError, PeerBroke, StorageFull
 from dynamo.log import make_logger
 from dynamo.replica.delivery import fetch_chunk, other_members
+from dynamo.replica.take_over import ProposalTakeOver
 from dynamo.wire import peer_messages
 
 ROUND_MIN, ROUND_MAX = 8, 64
@@ -81,6 +83,7 @@ class PartitionPuller:
     context: RepairContext
     state: RecoveryProgress
     clock: IReactorTime
+    take_over: ProposalTakeOver
     moves: bool = False
     """True if the ring changes, and False if this node lost its disk.
 
@@ -169,6 +172,7 @@ class PartitionPuller:
     def begin_anew(self) -> None:
         """Forget which pairs are complete, so that all are compared again."""
         self.state.begin_anew()
+        self.take_over.begin_anew()
         self._queue.clear()
         self._underway = []
         self._unready.clear()
@@ -248,7 +252,10 @@ class PartitionPuller:
 
     async def _compare(self) -> bool:
         """Begin a round. Return True if any member answered."""
-        assigned = sorted(self._assign().items())
+        wanted = self._assign()
+        for peer, error in (await self.take_over.take(peer for peer, _ in wanted)).items():
+            self._hold(peer, error)
+        assigned = sorted(each for each in wanted.items() if each[0][0] in self.take_over.sources)
         outcomes: list[tuple[bool, Any]] = await DeferredList(
             [
                 Deferred.fromCoroutine(self._roots(peer, copies, partitions))
@@ -279,6 +286,8 @@ class PartitionPuller:
             partitions
         ):
             raise PeerBroke(peer, "did not answer with one root for each partition")
+        if peer not in self.take_over.sources:
+            return  # The work began anew meanwhile.
         for partition, theirs in zip(partitions, reply.roots, strict=True):
             here = keeper.merkle_index.root(copies, partition)
             if not theirs:

@@ -40,13 +40,16 @@ from dynamo.core.versions.file_versions import (
     SALT_MAX,
     FileVersion,
     VersionOrder,
+    id_behind,
     latest_null,
     make_delete_marker,
     make_id,
     versioning_of,
 )
+from dynamo.core.versions.proposals import place_behind
 from dynamo.core.versions.record import EMPTY
 from dynamo.errors import NoSuchBucket, NotReady
+from dynamo.wire.protocol import CONDITIONAL_WRITES
 
 CHANGES_MAX = 1000
 """Versions of a file that are deleted at a time."""
@@ -127,18 +130,21 @@ class FileExpiry:
         While versioning is suspended, the marker takes the place of the version `null`, as it does
         if a client deletes the file.
         """
-        stamp = file.stamp + 1
-        marker_id = make_id(stamp, SALT_MAX)
+        stamp = max(file.stamp, file.version.stamp) + 1
+        # The marker must not hide what a conditional write puts directly behind the version.
+        is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
+        marker_id = id_behind(file) if is_between else make_id(stamp, SALT_MAX)
         draft = make_delete_marker(marker_id.encode())
         if versioning_of(bucket.properties) != "Suspended":
             place = self._place_of(bucket, file, marker_id)
         else:
-            draft = msgspec.structs.replace(draft, changes=stamp)
             place = await self.coordinator.get(
                 bucket.name, file.key, options=STRICT, version_id=NULL
             )
             if any(version.stamp >= stamp for version in place.record.versions):
                 return  # Somebody has written the file since.
+            follows = place_behind(place.record, file) if is_between else None
+            draft = msgspec.structs.replace(draft, changes=stamp, follows=follows)
         await replace_version(self.coordinator, place, draft, options=STRICT, left=left)
 
     def _place_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import attrs
 
+from dynamo.coordinator.conditional.write_back import WriteBack
 from dynamo.coordinator.listing import (
     AFTER_COMPANIONS,
     FETCH,
@@ -110,6 +111,7 @@ class FileVersions:
     hybrid: HybridClock
     wall_ms: Callable[[], int]
     rng: Random
+    write_back: WriteBack
 
     async def newest(
         self,
@@ -123,17 +125,28 @@ class FileVersions:
 
         If `full` is true, the version most likely has its content. The result also names the nodes
         that answered. Raises `QuorumNotMet`, also if too few owners can read a version that may be
-        the newest. Older versions need not be readable.
+        the newest. Older versions need not be readable. If the `terms` are exact, a majority has
+        all records on which the result rests.
         """
         latest = latest_null(bucket.properties)
 
         async def look(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
+            merge.copies = [] if terms.is_exact else None
             newest = await VersionScan(merge, VersionOrder(latest_null=latest)).next()
             if newest is not None and not newest.version.is_readable:
                 merge.require_readable(record_key(key, newest.id).encode())
+            for raw, record, copies in merge.copies or ():
+                if is_changing or not _are_equal(record, copies, terms):
+                    place = (bucket.bucket_id, raw)
+                    await self.write_back.confirm(place, record, copies, terms, since)
             return newest, merge.nodes
 
-        return await self.scan(bucket.bucket_id, terms, key, NEWEST, look, full=full)
+        replication = self.write_back.replication
+        is_changing, since = replication.view.second_ring is not None, replication.grace.enter()
+        try:
+            return await self.scan(bucket.bucket_id, terms, key, NEWEST, look, full=full)
+        finally:
+            replication.grace.leave(since)
 
     async def place(
         self,
@@ -183,7 +196,7 @@ class FileVersions:
             for _ in range(RETRIES_MAX):
                 version = await versions.next()
                 newest = newest or version
-                if version is None or version.stamp < oldest:
+                if version is None or max(version.stamp, version.version.stamp) < oldest:
                     break
             # The version `null` is read first. It is the oldest, because nobody writes it any more.
             return newest, sorted(scan.tries, key=lambda made: made[0] == NULL)
@@ -282,6 +295,11 @@ class FileVersions:
         """Return the result of `use`, which reads the records of one file."""
         first = Scan(bucket_id, b"", key.encode(), fetched, terms.strict, file=True, full=full)
         return await self.lister.scan(terms, first, use)
+
+
+def _are_equal(record: Record, copies: dict[str, Record], terms: QuorumOptions) -> bool:
+    """Return True if all nodes that a read asks have this record."""
+    return len(copies) == terms.r and all(map(record.has_same_versions, copies.values()))
 
 
 async def _first_version(merge: MergedScan) -> FileVersion | None:

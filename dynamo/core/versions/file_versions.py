@@ -47,6 +47,9 @@ _STAMP_DIGITS = 16
 ID_LENGTH = 24
 """Length of a version's id: a stamp and a random number, in hexadecimal digits."""
 
+FOLLOWING_ID_LENGTH = ID_LENGTH + _STAMP_DIGITS
+"""Length of an id that `id_behind` has made."""
+
 
 def versioning_of(properties: BucketProperties) -> Versioning:
     """Return the state of a bucket's versioning.
@@ -86,6 +89,22 @@ def make_id(stamp: int, salt: int) -> str:
     return f"{_STAMP_MAX - stamp:016x}{salt:08x}"
 
 
+def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
+    """Return the id of a version that follows `base` directly, before all plain writes to come.
+
+    It consists of the next lower id of a plain version, and the inverted ballot of the conditional
+    write. Without a `ballot`, it also lies before all conditional writes to come.
+    """
+    plain = make_id(0 if base is None else base.stamp, SALT_MAX)
+    if base is not None and base.id != NULL:
+        plain = base.id
+    head, tail = plain[:ID_LENGTH], plain[ID_LENGTH:]
+    if not tail:
+        head = f"{int(head, 16) - 1:0{ID_LENGTH}x}"
+    number = ballot or 1 + (_STAMP_MAX - int(tail, 16) if tail else 0)
+    return f"{head}{_STAMP_MAX - number:016x}"
+
+
 def stamp_of(version_id: str) -> int:
     """Return the stamp in a version's id."""
     return _STAMP_MAX - int(version_id[:_STAMP_DIGITS], 16)
@@ -95,7 +114,8 @@ def is_id(text: str) -> bool:
     """Return True if `text` can be the id of a version."""
     if text == NULL:
         return True
-    return len(text) == ID_LENGTH and all(digit in "0123456789abcdef" for digit in text)
+    is_hexadecimal = all(digit in "0123456789abcdef" for digit in text)
+    return is_hexadecimal and len(text) in (ID_LENGTH, FOLLOWING_ID_LENGTH)
 
 
 def record_key(key: str, version_id: str) -> str:
@@ -133,7 +153,8 @@ class FileVersion:
 
     id: str
     stamp: int
-    """The place of the version in the file's history."""
+    """The place of the version in the file's history. That of a conditional write is its base's,
+    so this is not the time of the write."""
 
     version: Version
     is_latest: bool

@@ -20,10 +20,13 @@ In a bucket with `conflicts: latest`, callers pass `latest=True`. The record the
 version with the highest stamp. A delete becomes a version too, because it has to compete by stamp
 with other writes.
 
+A conditional write takes the *place* directly behind the version that it replaces, and so comes
+before all plain writes with higher stamps (`dynamo.core.versions.proposals`).
+
 Clients may change the *notes* of a stored version, such as its tags, while others replace the
 version. Such a change is a write with a dot of its own, but with the stamp of the version that it
-changes. So it never wins against a newer version. Writes with the same stamp and ETag are *states*
-of one version, and a merge joins their notes.
+changes. So it never wins against a newer version. Writes with the same place are *states* of one
+version, and a merge joins their notes.
 
 A version can be deleted alone in the same way (`Version.removal`). Somebody may lock it at the same
 moment, so the removal names the locks that its sender has seen. If the notes have a newer one, the
@@ -61,7 +64,21 @@ RETRIED_MS = 15 * 60 * 1000
 
 REPLACED_MAX = 32
 """Number of replaced writes with retry keys that a record remembers. The oldest are forgotten
-first."""
+first. As many refused requests are remembered besides."""
+
+REFUSAL_BYTES = 10
+"""Length of the id of a request whose condition did not hold
+(`dynamo.core.versions.conditions`)."""
+
+SETTLED = "settled"
+"""Name of the note on a deleted version of which nothing older is left anywhere. It then loses to
+all other versions, so it does no harm if only some owners purge it."""
+
+Position = tuple[int, str, int]
+"""The place of a version in the history of its file: the stamp and the ETag of a plain write, and
+0 or the ballot of a conditional write that follows it."""
+
+_BEFORE_ALL: Position = (-1, "", 0)
 
 REMOVED = "removed"
 """Name of the note on a version that was deleted by itself (`Version.removal`). With the name of a
@@ -114,6 +131,9 @@ class Draft(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     deleted: bool = False
     """True if the write deletes the version that it changes, but none that is newer."""
 
+    follows: Position | None = None
+    """The place of a conditional version. None for a plain one, whose stamp gives it its place."""
+
     def version(self, actor: str, counter: int, stamp: int) -> Version:
         """Return the version to store, named by the dot `actor` and `counter`."""
         return Version(
@@ -131,6 +151,7 @@ class Draft(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
             self.deleted,
             sizes=self.sizes,
             notes=self.notes,
+            follows=self.follows,
         )
 
 
@@ -162,6 +183,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
     sizes: tuple[int, ...] = ()
     notes: Documents = ()
+    follows: Position | None = None
 
     @property
     def id(self) -> str:
@@ -174,9 +196,21 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.actor)
 
     @property
-    def order(self) -> tuple[int, str, int]:
+    def place(self) -> Position:
+        """Return the place in the file's history, which all states of the version share."""
+        return self.follows or (self.stamp, self.etag, 0)
+
+    @property
+    def is_settled(self) -> bool:
+        """Return True if the version is deleted, and no node has anything older."""
+        return self.deleted and any(note.name == SETTLED for note in self.notes)
+
+    @property
+    def order(self) -> tuple[Position, str, int]:
         """Return a sort key for last-write-wins, so that the newest version sorts last."""
-        return (self.stamp, self.actor, self.counter)
+        if self.deleted and self.is_settled:
+            return (_BEFORE_ALL, self.actor, self.counter)
+        return (self.follows or (self.stamp, self.etag, 0), self.actor, self.counter)
 
     def strip(self) -> Version:
         """Return the version without its content.
@@ -201,6 +235,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             sizes=self.sizes,
             notes=join_documents(self.notes, notes),
             changes=self.stamp,
+            follows=self.follows,
         )
 
     def removal(self, write: bytes, stamp: int) -> Draft:
@@ -223,6 +258,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             notes=join_documents(self.notes, (Document(REMOVED, stamp, ""),), seen),
             changes=self.stamp,
             deleted=True,
+            follows=self.follows,
         )
 
     def spans(self, start: int, stop: int) -> list[tuple[int, int, int]]:
@@ -260,13 +296,15 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The versions that no write has replaced."""
 
     replaced: dict[bytes, int] = {}
-    """Ids of replaced writes that had a retry key, each with its stamp."""
+    """Ids of replaced writes that had a retry key, and of refused ones, each with its stamp."""
 
     def siblings(self) -> tuple[Version, ...]:
         """Return the concurrent versions that a client should see, newest first.
 
         If one retried write became several versions, only the newest of them is returned.
         """
+        if len(self.versions) == 1:  # This is the usual case, and so it has to be quick.
+            return () if self.versions[0].deleted else self.versions
         shown: dict[bytes, Version] = {}
         for version in self.versions:
             if version.deleted:
@@ -300,6 +338,13 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         context = {actor: n for actor, n in self.context.items() if actor in needed}
         return Record(context, self.versions, self.replaced)
 
+    def settled(self) -> Record:
+        """Return this tombstone with the note that nothing older is left of its file."""
+        note = (Document(SETTLED, 0, "true"),)
+        replace = msgspec.structs.replace
+        versions = [replace(v, notes=join_documents(v.notes, note)) for v in self.versions]
+        return Record(self.context, tuple(versions), self.replaced)
+
     def version_of(self, write: bytes) -> Version | None:
         """Return the version that a write became, without its content.
 
@@ -313,6 +358,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         `write` is an id with a retry key.
         """
         return write in self.replaced or any(v.write == write for v in self.versions)
+
+    def may_have_forgotten(self, stamp: int) -> bool:
+        """Return True if so many writes came after `stamp` that one of them may be forgotten."""
+        stamps = [made for write, made in self.replaced.items() if len(write) != REFUSAL_BYTES]
+        return len(stamps) >= REPLACED_MAX and min(stamps) > stamp
 
     def newest_repeatable(self) -> int:
         """Return the highest stamp of the writes with retry keys that this record knows, or 0.
@@ -499,11 +549,7 @@ def _with_all_notes(best: Version, versions: Sequence[Version]) -> Version:
 
     If one of the states is deleted, so is the result, unless a lock protects it from that.
     """
-    others = [
-        version
-        for version in versions
-        if version.stamp == best.stamp and version.notes != best.notes and version.etag == best.etag
-    ]
+    others = [v for v in versions if v.notes != best.notes and v.place == best.place]
     if not others:
         return best
     notes = join_documents(best.notes, *(version.notes for version in others))
@@ -540,9 +586,9 @@ def _fuller(
     theirs: dict[tuple[str, int], Version],
     dot: tuple[str, int],
 ) -> Version:
-    """Return the copy of a version that has its content, if either side has it."""
+    """Return the copy of a version that has its content, or that is settled, if there is one."""
     version = mine.get(dot)
-    if version is None or (version.stripped and dot in theirs):
+    if version is None or (dot in theirs and (version.stripped or theirs[dot].is_settled)):
         return theirs[dot]
     return version
 
@@ -588,7 +634,15 @@ def _record(
 def _newest(replaced: dict[bytes, int]) -> dict[bytes, int]:
     """Return the replaced writes that are new enough to be remembered."""
     # Equal stamps are ordered by id, so that all replicas forget the same writes.
-    found = sorted(replaced.items(), key=lambda item: (item[1], item[0]))[-REPLACED_MAX:]
+    found = sorted(replaced.items(), key=lambda item: (item[1], item[0]))
+    if len(found) > REPLACED_MAX:
+        # Refused requests must not take the room of stored ones.
+        refused = [item for item in found if len(item[0]) == REFUSAL_BYTES]
+        forgotten = (
+            refused[:-REPLACED_MAX]
+            + [item for item in found if len(item[0]) != REFUSAL_BYTES][:-REPLACED_MAX]
+        )
+        found = [item for item in found if item not in forgotten]
     oldest = found[-1][1] - (RETRIED_MS << LOGICAL_BITS)
     return dict(sorted(item for item in found if item[1] >= oldest))
 

@@ -286,7 +286,7 @@ class QuiescentChecks:
             return
         self.live.tally.held("I1")
 
-    def _order(self, dot: Dot) -> tuple[int, str, int]:
+    def _order(self, dot: Dot) -> tuple[tuple[int, str, int], str, int]:
         return self.registry.versions[dot].order
 
     def records(self, place: Place) -> str:

@@ -25,6 +25,7 @@ TABLES = (
     "refs",
     "meta",
     "bodies",
+    "proposals",
 )
 """All tables:
 
@@ -38,6 +39,7 @@ TABLES = (
 - `refs`: the number of references to each chunk
 - `meta`: single values about the node itself
 - `bodies`: bodies that are stored apart from their records
+- `proposals`: conditional writes that this node has accepted, until their decision arrives
 """
 
 

@@ -16,8 +16,16 @@ from twisted.internet.defer import Deferred
 
 from dynamo.core.repair.merkle import fingerprint
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.record import Record
 from dynamo.storage.disk.engine import Transaction
-from dynamo.storage.records import accounting, hints, key_index, row_keys, stored_rows
+from dynamo.storage.records import (
+    accounting,
+    hints,
+    key_index,
+    proposal_rows,
+    row_keys,
+    stored_rows,
+)
 from dynamo.storage.records.accounting import CommitEffects
 from dynamo.storage.records.record_rows import RECORDS, delete_record, hold_tombstone, put_record
 from dynamo.storage.records.record_store import RecordStore
@@ -33,9 +41,10 @@ def can_purge(
 ) -> Deferred[list[bool]]:
     """Check whether tombstones can be purged. The Deferred fires with True or False for each.
 
-    True means that this node has exactly this tombstone, or nothing about the key, and no hint for
-    it, and that it expects no more files of the bucket. A tombstone whose stamp is ahead of this
-    node's clock has to wait. Purging it would raise the minimum stamp of all later writes here.
+    True means that this node has exactly this tombstone, or nothing about the key, no hint and no
+    proposal for it, and that it expects no more files of the bucket. A tombstone whose stamp is
+    ahead of this node's clock has to wait. Purging it would raise the minimum stamp of all later
+    writes here.
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> list[bool]:
@@ -52,7 +61,10 @@ def purge_tombstones(
     records: RecordStore, actor: str, asked: Sequence[PurgeCandidate]
 ) -> Deferred[int]:
     """Delete the records that are still the given tombstones, and trim long contexts. The Deferred
-    fires with the number of records changed. `actor` is this node's own."""
+    fires with the number of these records. `actor` is this node's own.
+
+    A tombstone that `needs_settling` is only settled, and does not count.
+    """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         targets = hints.all_targets(txn)
@@ -61,6 +73,9 @@ def purge_tombstones(
             bucket_id, key, _ = grave
             old = stored_rows.look(txn, RECORDS, bucket_id, key).record
             if not old.is_purgeable() or not _is_clean(txn, targets, grave, None):
+                continue
+            if needs_settling(key, old):
+                put_record(txn, effects, bucket_id, key, old, old.settled())
                 continue
             accounting.note_purged(txn, actor, old)
             if old.is_tombstone():
@@ -73,11 +88,23 @@ def purge_tombstones(
     return records.submit(job, frees_space=True)
 
 
+def needs_settling(key: bytes, record: Record) -> bool:
+    """Return True if a tombstone must be settled on all owners before the first one deletes it.
+
+    A file that a conditional write creates may have the lowest place of all. It would lose to a
+    tombstone that is left on one owner. Companions of files are never created so.
+    """
+    is_file = b"\0" not in key
+    return is_file and record.is_tombstone() and not all(v.is_settled for v in record.versions)
+
+
 def _is_clean(
     txn: Transaction, targets: Sequence[bytes], grave: PurgeCandidate, wall_ms: int | None
 ) -> bool:
     """Return True if this node has exactly this tombstone, or nothing, and no hint for the key."""
     bucket_id, key, mark = grave
+    if proposal_rows.has_proposal(txn, bucket_id, key):
+        return False  # Without the tombstone, it could be completed once more.
     kept = stored_rows.look(txn, RECORDS, bucket_id, key)
     record = kept.record
     if kept.is_corrupt:

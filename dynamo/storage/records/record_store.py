@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 
 from dynamo.core.barriers import GracePeriods, KeyWatches
 from dynamo.core.chunk_uses import ChunkUses
+from dynamo.core.versions.proposals import DECIDED
 from dynamo.core.versions.record import EMPTY, Context, Draft, Record, Version, join_contexts
 from dynamo.core.versions.reservations import NOTHING_CLAIMED, ClaimedDots
 from dynamo.core.versions.size_limits import VERSIONS_MANY
@@ -43,6 +44,7 @@ from dynamo.storage.records import (
     accounting,
     bodies,
     hints,
+    proposal_rows,
     row_keys,
     stored_rows,
     unused_chunks,
@@ -600,6 +602,8 @@ class RecordStore:
         elif new is not old and not new.has_same_versions(old):
             self.require_chunks(effects, old, new)
             put_record(txn, effects, bucket_id, key, old, new)
+        if DECIDED in record.context and not kept.is_corrupt:
+            proposal_rows.close_proposal(txn, effects, bucket_id, key, new.context[DECIDED])
         note_chunks(effects, record.versions, new)
         return new
 

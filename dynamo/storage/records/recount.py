@@ -13,7 +13,7 @@ from itertools import islice
 
 from dynamo.core.versions.record import EMPTY
 from dynamo.storage.disk.engine import Transaction, View
-from dynamo.storage.records import accounting, chunk_references, row_keys
+from dynamo.storage.records import accounting, chunk_references, proposal_rows, row_keys
 from dynamo.storage.records.accounting import NO_FILES, BucketSize, CommitEffects
 from dynamo.wire.row_codec import RECORD_ROWS
 
@@ -55,6 +55,9 @@ class Recount:
         for number in chunk_references.list_numbers(self._snapshot):
             for group in chunk_references.counted_groups(self._snapshot, number):
                 self._surplus.subtract(group)
+        for row, _ in proposal_rows.walk(self._snapshot):
+            proposal = proposal_rows.read_row(self._snapshot, row)
+            self._surplus.subtract(() if proposal is None else proposal.record.chunk_digests())
         for digest, _ in self._snapshot.scan("refs", b""):
             self._surplus[digest] += accounting.references(self._snapshot, digest)
         return False

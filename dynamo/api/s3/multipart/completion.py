@@ -24,6 +24,7 @@ from dynamo.api.s3.checksums import (
     joint_checksum,
     read_algorithm,
 )
+from dynamo.api.s3.conditions import OF_WRITES, read_condition
 from dynamo.api.s3.copying import checksum_elements
 from dynamo.api.s3.encryption import encryption_headers, read_key
 from dynamo.api.s3.errors import S3Error
@@ -61,7 +62,7 @@ from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.parts import PARTS_META, Part, encode_parts
 from dynamo.core.versions.record import RETRY_KEY_BYTES, Version
 from dynamo.core.versions.upload_names import list_key, make_upload_id, marker, split_marker
-from dynamo.errors import NoSuchFile
+from dynamo.errors import NoSuchFile, PreconditionFailed
 
 PART_BYTES_MIN = 5 * 1024 * 1024
 """Size that every part but the last must have."""
@@ -176,7 +177,7 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     the object was stored, the upload is deleted all the same.
     """
     call.request.access.require("write", call.bucket, call.key)
-    refuse_unsupported(call)
+    refuse_unsupported(call, heeded=OF_WRITES)
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
     return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
 
@@ -189,7 +190,7 @@ async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, s
     asked = read_parts(data)
     try:
         made, version_id = await _join_parts(store, call, asked)
-    except S3Error:
+    except (S3Error, PreconditionFailed):
         # Another try may have made the object, and ended the upload since.
         done = await _find_made_object(store, call)
         if done is None:
@@ -237,6 +238,7 @@ async def _make_object(
     part_list = Upload(body=BufferedBody(data), in_chunks=True, is_plain=True, is_counted=True)
     await store_for_upload(store, call, list_key(upload.key, upload.id), part_list)
     etag = _joint_etag([part.etag for part in parts])
+    condition = read_condition(call)
     members = tuple(member.name for member in store.coordinator.view.ring.members)
     return await store.coordinator.put(
         upload.bucket,
@@ -250,9 +252,18 @@ async def _make_object(
             is_counted=True,
         ),
         options=WRITES,
-        attempt=Attempt(hashlib.blake2b(upload.id.encode(), digest_size=RETRY_KEY_BYTES).digest()),
+        condition=condition,
+        attempt=_attempt_of(upload) if condition is None else read_attempt(call.request),
         left=call.request.has_client_left,
     )
+
+
+def _attempt_of(upload: PendingUpload) -> Attempt:
+    """Return the id that all requests share which complete an upload without a condition.
+
+    One with a condition has an id of its own, because after a 412 a later one is judged anew.
+    """
+    return Attempt(hashlib.blake2b(upload.id.encode(), digest_size=RETRY_KEY_BYTES).digest())
 
 
 async def abort(store: S3Store, call: S3Call) -> Answer:

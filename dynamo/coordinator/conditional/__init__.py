@@ -1,0 +1,1 @@
+"""Writes with a condition, and the reads that agree with them."""

@@ -1,0 +1,129 @@
+"""Brings a record to a majority of its owners before a client learns of it.
+
+While a write is under way, or after it has failed, only some owners have its version. If one read
+showed it and the next one did not, no order of the requests would explain both. So a read first
+writes back what too few owners have (Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
+Message-Passing Systems", 1995). If all answers are equal, this costs nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping, Sequence
+
+import attrs
+
+from dynamo.coordinator.conditional.majority import Majority
+from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S, NodeInquiry, Poll
+from dynamo.coordinator.preference_cache import PreferenceCache
+from dynamo.coordinator.replication import ReplicationContext
+from dynamo.coordinator.requests import QuorumOptions
+from dynamo.coordinator.uploads import INLINE_MAX
+from dynamo.core.ring.preference_list import PreferenceList
+from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.record import Record
+from dynamo.errors import QuorumNotMet
+from dynamo.replica.delivery import deliver_record
+from dynamo.wire.peer_messages import Merge, Read, ReadReply
+
+SETTLED_MS = 60_000
+"""Age from which a large file is not written back to a second ring, in milliseconds. Its write has
+ended long ago, so the change of the ring brings it there, and a read need not wait for the copy."""
+
+
+@attrs.define(eq=False)
+class WriteBack:
+    """The part of a node that makes sure that a majority has what a request has seen."""
+
+    replication: ReplicationContext
+    preferences: PreferenceCache
+    wall_ms: Callable[[], int]
+
+    async def confirm(
+        self,
+        place: tuple[bytes, bytes],
+        record: Record,
+        copies: Mapping[str, Record],
+        terms: QuorumOptions,
+        since: int,
+    ) -> tuple[str, ...]:
+        """Return when a majority of each ring knows all that `record` does.
+
+        `place` is its bucket id and key. `record` is the merge of `copies`, which are the records
+        of some nodes. The result names the nodes that it was sent to. Raises `QuorumNotMet`.
+        """
+        if not record.has_history() or any(version.is_settled for version in record.versions):
+            return ()  # No owner has anything older.
+        view, clock = self.replication.view, self.replication.clock
+        rings = self._rings(place, record, terms)
+        owners = Majority(self.replication, rings, "read", since, clock.seconds() + terms.timeout)
+        having = [name for name, copy in copies.items() if _has_all(copy, record)]
+        if owners.quorum.is_met(set(having)):
+            return ()
+        having += await self._find_copies(place, record, owners, copies, having)
+        if owners.quorum.is_met(set(having)):
+            return ()
+        merge = Merge(*place, await self._with_content(place, record, copies, terms), True)
+        sent = await owners.ask(
+            lambda name: deliver_record(view, view.replica(name), merge), having
+        )
+        return tuple(sent)
+
+    def _rings(
+        self, place: tuple[bytes, bytes], record: Record, terms: QuorumOptions
+    ) -> Sequence[PreferenceList]:
+        rings = self.preferences.preference_list(*place, terms.copies, True).by_ring
+        is_large = any(v.size > INLINE_MAX for v in record.versions)
+        is_old = wall_ms_of(record.newest_stamp()) < self.wall_ms() - SETTLED_MS
+        return rings[:1] if is_large and is_old else rings
+
+    async def _find_copies(
+        self,
+        place: tuple[bytes, bytes],
+        record: Record,
+        owners: Majority,
+        asked: Container[str],
+        having: Sequence[str],
+    ) -> list[str]:
+        """Return owners that were not asked yet and have the record. To ask is cheaper than to send
+        it, and also works if their disks are full."""
+        view, poll = self.replication.view, Poll(self.replication.clock)
+
+        def found() -> list[str]:
+            replies = poll.answers.items()
+            return [
+                n for n, r in replies if isinstance(r, ReadReply) and _has_all(r.record, record)
+            ]
+
+        for name in owners.owners:
+            if name not in asked and view.is_healthy(name):
+                poll.ask(name, view.replica(name).call(Read(*place, False)))
+        await poll.wait(lambda: owners.quorum.is_met({*having, *found()}), ASK_NEXT_AFTER_S)
+        return found()
+
+    async def _with_content(
+        self,
+        place: tuple[bytes, bytes],
+        record: Record,
+        copies: Mapping[str, Record],
+        terms: QuorumOptions,
+    ) -> Record:
+        """Return the record with the content of its version, or a newer record."""
+        lacking = {version.id for version in record.versions if version.stripped}
+        if not lacking:
+            return record
+        view, op = self.replication.view, Read(*place, True)
+        names = [n for n, copy in copies.items() if any(v.id in lacking for v in copy.versions)]
+        lateness = self.replication.lateness
+        inquiry = NodeInquiry(lambda n: view.replica(n).call(op), names, 1, lateness, terms.timeout)
+        await inquiry.start()
+        for reply in inquiry.replies.values():
+            assert isinstance(reply, ReadReply)
+            record = record.merge(reply.record, latest=True)
+        if any(version.stripped for version in record.versions):
+            why = str(inquiry.error or "no replica could send the file's bytes")
+            raise QuorumNotMet("read", 0, 1, why)
+        return record
+
+
+def _has_all(copy: Record, record: Record) -> bool:
+    return copy.has_same_versions(record) or copy.covers(record, latest=True)
