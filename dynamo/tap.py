@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import IService, MultiService
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import ILogObserver
 from twisted.python import usage
@@ -36,6 +37,7 @@ from dynamo.signals import heed_signals
 from dynamo.storage.disk.worker_threads import Run
 
 if TYPE_CHECKING:
+    from dynamo.node.restart import Restarter
     from dynamo.node.service_manager import ServiceManager
 
 NODE_CLOCK: Callable[[], float] = (
@@ -43,6 +45,9 @@ NODE_CLOCK: Callable[[], float] = (
 )
 """The clock of a node, which nobody can set. On Linux it goes on while the machine sleeps, so the
 node notices afterwards that it was away. `time.monotonic` stands still meanwhile."""
+
+RESTART_S = 10.0
+"""Seconds that a node with a damaged store has to stop in order, before it starts again."""
 
 TWISTD_PIDFILE = "twistd.pid"
 """The default name of twistd's pid file. Nodes that run in the same folder would share it."""
@@ -95,11 +100,14 @@ class NodeService(MultiService):
         twistd: Mapping[str, Any],
         turns: TurnWatch,
         manager: ServiceManager,
+        restarter: Restarter,
     ) -> None:
         """`observer` writes the log, or is None if twistd does. `heed` installs the signal
         handlers. `twistd` has twistd's own options."""
         super().__init__()
         self._turns, self._manager = turns, manager
+        self._node, self._restarter = node, restarter
+        self._stopping: Deferred[Any] | None = None
         self._twistd = twistd
         self._heed = heed
         self._observer = observer
@@ -112,6 +120,7 @@ class NodeService(MultiService):
 
     def startService(self) -> None:
         self._heed()
+        self._restarter.heed_fatal_signals()
         self._turns.start()
         try:
             super().startService()
@@ -126,8 +135,17 @@ class NodeService(MultiService):
         gc.freeze()
 
     def stopService(self) -> Any:
+        self._restarter.is_wanted = False
         self._manager.stop()
-        return super().stopService()
+        # A node that is about to start again is stopping already. `restart` ends the process then.
+        return super().stopService() if self._stopping is None else Deferred()
+
+    def restart(self, clock: Any, why: str) -> None:
+        """Stop the node and start it again, because its store is damaged."""
+        if self.running and self._stopping is None:
+            again = partial(self._restarter.restart, f"The store is damaged: {why}.")
+            clock.callLater(RESTART_S, again)
+            self._stopping = maybeDeferred(self._node.stopService).addBoth(lambda _: again())
 
 
 def makeService(options: Options) -> IService:
@@ -136,6 +154,10 @@ def makeService(options: Options) -> IService:
     # the time of a PUT.
     gc.set_threshold(20_000, 20, 50)
     path = options["conf"]
+
+    def damaged(why: str) -> None:
+        reactor.callFromThread(lambda: service.restart(reactor, why))  # type: ignore[attr-defined]
+
     try:
         check_twistd_paths(getattr(options, "parent", None) or {})
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
@@ -145,6 +167,7 @@ def makeService(options: Options) -> IService:
         from twisted.internet import reactor
 
         from dynamo.node import makeNode, raise_open_files
+        from dynamo.node.directory_opening import open_directory
         from dynamo.node.service_manager import ServiceManager
 
         use_monotonic_time(reactor, NODE_CLOCK)
@@ -153,6 +176,7 @@ def makeService(options: Options) -> IService:
             reactor=reactor,
             rng=random.Random(int.from_bytes(os.urandom(32), "big")),
             wall_clock=time.time,
+            open_disk=partial(open_directory, config, reactor, damaged),
             aside=_aside(reactor),
             open_files=raise_open_files(),
         )
@@ -169,7 +193,27 @@ def makeService(options: Options) -> IService:
     manager = ServiceManager(
         os.environ.get("NOTIFY_SOCKET", ""), lambda: node.self_check.why_not_ready(), reactor
     )
-    return NodeService(node, observer, heed, twistd, TurnWatch(reactor), manager)
+    restarter = _restarter(config, twistd)
+    service = NodeService(node, observer, heed, twistd, TurnWatch(reactor), manager, restarter)
+    return service
+
+
+def _restarter(config: Config, twistd: Mapping[str, Any]) -> Restarter:
+    from dynamo.node.directory_opening import note_suspicion
+    from dynamo.node.restart import Restarter, twistd_command
+
+    def prepare() -> None:
+        note_suspicion(config.node.data_dir)
+        _remove_pid_file(twistd)  # twistd does not start while it names a running process.
+
+    return Restarter(twistd_command(twistd), NODE_CLOCK, prepare)
+
+
+def _remove_pid_file(twistd: Mapping[str, Any]) -> None:
+    if twistd.get("pidfile"):
+        # With `--uid`, the folder may belong to another user than the daemon runs as.
+        with suppress(OSError):
+            os.unlink(twistd["pidfile"])
 
 
 def _tell_starter(twistd: Mapping[str, Any], why: str) -> None:
@@ -181,10 +225,7 @@ def _tell_starter(twistd: Mapping[str, Any], why: str) -> None:
     pipe = twistd.get("statusPipe")
     if pipe is not None:
         # The command ends at the answer. Whoever called it must not find a pid file then.
-        if twistd.get("pidfile"):
-            # With `--uid`, the folder may belong to another user than the daemon runs as.
-            with suppress(OSError):
-                os.unlink(twistd["pidfile"])
+        _remove_pid_file(twistd)
         os.write(pipe, f"1 {why}".encode("ascii", "backslashreplace")[:100])
 
 

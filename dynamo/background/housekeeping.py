@@ -171,8 +171,9 @@ class ChunkSweep:
     """The task that looks at all chunk files once after a start.
 
     It counts their bytes, and deletes those that no record refers to. Chunks that uploads have
-    written since the start are kept. If corrupt records have made the references unreliable, they
-    are counted again first.
+    written since the start are kept. The references are counted again from the records before the
+    first chunk is deleted, because a row may have got lost, and also if a record was corrupt. If
+    the chunks are `is_doubted`, none is deleted.
     """
 
     records: RecordStore
@@ -183,23 +184,33 @@ class ChunkSweep:
     """The first byte of the chunks that come next."""
 
     _recount: Recount | None = None
+    _is_counted: bool = False
+    """True once the references were counted again, or that has failed."""
+
+    _unused: list[bytes] = attrs.field(factory=list)
+    """Chunks without a reference that wait for the count."""
 
     async def step(self) -> bool:
         """Look at the next files. Return True if there are more."""
         records = self.records
-        if self._next > 255:
+        if self._next > 255 and not self._unused:
             return False
         if self._next == 0 and await records.reference_jobs.release_left():
             return True
-        if self._next == 0 and await self._count_references():
+        if (self._next == 0 or self._unused) and await self._count_references():
             return True
-        names = await records.chunks.count(self._next)
-        unused = await records.unreferenced(names)
+        names, self._unused = self._unused, []
+        if not names:
+            names = await records.chunks.count(self._next)
+            self._next += 1
+        unused = [] if records.chunks.is_doubted else await records.unreferenced(names)
         unused = [digest for digest in unused if not records.uses.is_used(digest)]
+        if unused and not self._is_counted:
+            self._unused = unused
+            return True
         if unused:
             await records.discard(unused)
             self.removed += len(unused)
-        self._next += 1
         if self._next > 255 and self.removed:
             log.info(
                 "Removed {n} chunks that unfinished writes had left on the disk", n=self.removed
@@ -210,7 +221,8 @@ class ChunkSweep:
         """Count the references in some records, if that is needed. Return True if more are left."""
         records = self.records
         if self._recount is None:
-            if not accounting.needs_recount(records.engine.view()):
+            is_needed = self._unused or accounting.needs_recount(records.engine.view())
+            if self._is_counted or not is_needed:
                 return False
             self._recount = Recount(records.engine.snapshot())
         recount = self._recount
@@ -220,5 +232,8 @@ class ChunkSweep:
             await records.submit(recount.correct, frees_space=True)
         except Corrupt:
             log.debug("A record is still corrupt, so references are counted after the next start")
-        self._recount = None
+        except DynamoError:
+            self._recount = None  # Its snapshot may be closed, so the next step begins anew.
+            raise
+        self._recount, self._is_counted = None, True
         return False

@@ -13,10 +13,12 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from dynamo.config import Config
 from dynamo.config.first_start import prepare
+from dynamo.node.directory_opening import open_directory
 from dynamo.node.node import Node
 from dynamo.node.shared_limits import OPEN_FILES, raise_open_files
 from dynamo.storage.disk.disk import OpenDisk
@@ -44,4 +46,5 @@ def makeNode(
     process may open.
     """
     preparation = prepare(config, os.urandom)
+    open_disk = open_disk or partial(open_directory, preparation.config, reactor)
     return Node(preparation, reactor, rng, os.urandom, wall_clock, open_disk, aside, open_files)

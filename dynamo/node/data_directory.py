@@ -18,10 +18,7 @@ from dynamo.storage.disk.engine import Engine, Transaction
 from dynamo.storage.disk.transaction import frees_space
 from dynamo.storage.records import accounting
 from dynamo.storage.state.layout_store import LayoutStore
-from dynamo.storage.state.node_state import NodeState
-
-FILE = b"file"
-"""The key in table `meta` for the inode of the database file when it was last opened."""
+from dynamo.storage.state.node_state import FILE, NodeState
 
 log = make_logger()
 
@@ -29,8 +26,21 @@ log = make_logger()
 def check_directory(config: Config, node_state: NodeState, layout_store: LayoutStore) -> None:
     """Raise `DynamoError` if the data directory belongs to another node or cluster, or to a member
     that has left the ring."""
+    check_owner(config, node_of(node_state.actor), node_state.cluster)
+    if layout_store.out:
+        raise DynamoError(
+            f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
+            "hold files that were deleted since then. To join again, set node.data_dir to a new "
+            "folder. Keep the old one until you know that the cluster lacks no file."
+        )
+
+
+def check_owner(config: Config, owner: str, cluster: str) -> None:
+    """Raise `DynamoError` unless the node and the cluster in a store are the configured ones.
+
+    Both are empty if they are not known.
+    """
     where, name = config.node.data_dir, config.node.name
-    owner = node_of(node_state.actor)
     if owner not in ("", name):
         raise DynamoError(
             f"{where} has the data of node {owner}, but this node is named {name}. If it is the "
@@ -39,19 +49,12 @@ def check_directory(config: Config, node_state: NodeState, layout_store: LayoutS
             "node, set node.data_dir to a new folder."
         )
     mine = f"{config.cluster.name}/{config.cluster.partitions}"
-    if node_state.cluster not in ("", mine):
-        cluster, _, partitions = node_state.cluster.rpartition("/")
+    if cluster not in ("", mine):
+        cluster_name, _, partitions = cluster.rpartition("/")
         raise DynamoError(
-            f"{where} belongs to cluster/partitions {node_state.cluster}, but the configuration "
-            f"has {mine}. Set cluster.name to {cluster} and cluster.partitions to {partitions}. "
-            "These two cannot be changed later. For another cluster, set node.data_dir to a new "
-            "folder."
-        )
-    if layout_store.out:
-        raise DynamoError(
-            f"{where} belongs to a member that left the ring or was removed. It may hold files "
-            "that were deleted since then. To join again, set node.data_dir to a new folder. Keep "
-            "the old one until you know that the cluster lacks no file."
+            f"{where} belongs to cluster/partitions {cluster}, but the configuration has {mine}. "
+            f"Set cluster.name to {cluster_name} and cluster.partitions to {partitions}. These two "
+            "cannot be changed later. For another cluster, set node.data_dir to a new folder."
         )
 
 

@@ -8,6 +8,7 @@ from typing import Literal
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.api.metrics import Metrics
+from dynamo.background.repair.chunk_audit import ChunkAudit
 from dynamo.background.repair.corruption_repair import CorruptionRepair
 from dynamo.background.repair.scrub import Scrubber
 from dynamo.background.runner import Runner, Task
@@ -59,6 +60,7 @@ class Upkeep:
             recovery, self.corruption_repair, clock, bytes_per_second, interval, verified=verified
         )
         self.scrub.load()
+        self._audit = ChunkAudit(records, self.corruption_repair)
         # Damage may be found before the runner exists. Then the first step of the task repairs it.
         self._wake: Callable[[], object] = lambda: None
 
@@ -74,10 +76,17 @@ class Upkeep:
                 is_restoring=lambda: progress()[1] > 0,
             )
         )
-        scrub = Task("scrub", self.scrub.step, idle_s=1.0, busy_s=0.02)
+        scrub = Task("scrub", self._verify, idle_s=1.0, busy_s=0.02)
         self.scrub.is_hurried = lambda: scrub.hurried
         runner.add(scrub)
         self._wake = lambda: runner.wake("mending")
+
+    async def _verify(self) -> bool:
+        """Do a step of the audit of the chunks if one is due, otherwise a step of the scrub."""
+        if not self._audit.is_due:
+            return await self.scrub.step()
+        await self._audit.step()
+        return True
 
 
 def build_upkeep(

@@ -239,17 +239,17 @@ def test_files_a_start_removes_unfinished_writes_and_leaves_other_files(tmp_path
     assert files_in(tmp_path) == sorted([digest.hex(), "notes.txt"])
 
 
-def test_files_keep_a_few_corrupt_chunks_in_quarantine(tmp_path: Path) -> None:
+def test_files_keep_all_corrupt_chunks_in_quarantine(tmp_path: Path) -> None:
     """An operator can look at them there, also after restarts."""
     chunks = FileChunks(tmp_path, run_here)
-    for number in range(chunks_module.ASIDE_MAX + 3):
+    for number in range(70):
         digest = store(chunks, b"%d" % number)
         file_of(tmp_path, digest).write_bytes(b"damaged")
         with pytest.raises(Corrupt):
             result(chunks.read(digest))
     assert count_all(FileChunks(tmp_path, run_here)) == []
     kept = list((tmp_path / "quarantine").iterdir())
-    assert len(kept) == chunks_module.ASIDE_MAX
+    assert len(kept) == 70
     assert {path.read_bytes() for path in kept} == {b"damaged"}
     assert len(files_in(tmp_path)) == len(kept)
 
@@ -277,9 +277,9 @@ def test_files_a_chunk_repaired_during_a_read_stays(
     assert chunks.has(digest)
 
 
-@pytest.mark.parametrize(("code", "kept"), [(errno.EIO, False), (errno.EMFILE, True)])
+@pytest.mark.parametrize(("code", "is_sound"), [(errno.EIO, False), (errno.EMFILE, True)])
 def test_files_a_chunk_is_lost_only_if_the_disk_cannot_read_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, kept: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, is_sound: bool
 ) -> None:
     """EIO means that the disk failed.
 
@@ -295,9 +295,9 @@ def test_files_a_chunk_is_lost_only_if_the_disk_cannot_read_it(
         patch.setattr("builtins.open", refuse)
         answer: list[Any] = []
         chunks.read(digest).addBoth(answer.append)
-    assert (answer[0].check(Corrupt) is None) is kept
+    assert (answer[0].check(Corrupt) is None) is is_sound
     assert answer[0].check(StorageFault)
-    assert chunks.has(digest) is kept
+    assert result(chunks.read(digest)) == b"data", "the fault may pass, so the file stays"
 
 
 def test_files_a_write_to_a_full_disk_leaves_no_file(

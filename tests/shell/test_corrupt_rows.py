@@ -453,3 +453,16 @@ def test_corruption_never_repeats_a_dot_and_never_loses_an_accepted_write(steps:
         held = peer.get(key, EMPTY).merge(disk.read(key))
         ids = {v.etag for v in peer.get(key, EMPTY).versions}
         assert {v.etag for v in held.versions} == ids
+
+
+def test_a_chunk_whose_count_is_lost_is_not_swept_away() -> None:
+    disk = Disk()
+    needed, left_over = disk.chunk(b"needed"), disk.chunk(b"left over")
+    disk.put(b"k", draft("1", b"", needed))
+    disk.engine.tables["refs"].set(needed, None)
+    again = Disk(disk)
+    again.chunks.is_doubted = True
+    assert again.sweep() == 0
+    again.chunks.is_doubted = False
+    assert again.sweep() == 1
+    assert (again.chunks.has(needed), again.chunks.has(left_over)) == (True, False)

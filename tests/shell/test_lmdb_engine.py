@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import fcntl
+import mmap
 import os
 import resource
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
-from dynamo.storage.disk import lmdb
+from dynamo.storage.disk import lmdb, lmdb_opening, reserve
 from dynamo.storage.disk.engine import Job
-from dynamo.storage.disk.lmdb import LOCK_BYTES, LmdbEngine
+from dynamo.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
+from dynamo.storage.disk.lmdb_opening import LOCK_BYTES
 from dynamo.storage.disk.lmdb_transaction import LmdbView
+from dynamo.storage.disk.transaction import frees_space
+from tests.support.damage import overwrite, page_with
 
 
 @pytest.fixture
@@ -144,3 +150,69 @@ def test_the_lock_file_has_no_holes(engine: LmdbEngine, tmp_path: Path) -> None:
     lock = next(tmp_path.rglob("lock.mdb")).stat()
     assert lock.st_size == LOCK_BYTES
     assert lock.st_blocks * 512 >= lock.st_size
+
+
+def test_the_store_opens_itself_again_after_its_head_could_not_be_written(
+    engine: LmdbEngine, tmp_path: Path
+) -> None:
+    """LMDB refuses everything from then on. It writes the head through a handle of its own."""
+    rewrite(engine, 1)
+    before, path = engine.view().get("records", b"k"), str(tmp_path / "db" / "data.mdb")
+    with open(path, "rb") as read_only:
+        for handle in map(int, os.listdir("/dev/fd")):
+            with suppress(OSError):
+                is_store = os.path.samestat(os.fstat(handle), os.stat(path))
+                if is_store and fcntl.fcntl(handle, fcntl.F_GETFL) & os.O_DSYNC:
+                    os.dup2(read_only.fileno(), handle)
+    (outcome,) = engine.commit([put(b"k", b"refused")])
+    assert type(outcome) is StorageFault
+    assert engine.view().get("records", b"k") == before
+    assert engine.commit([put(b"k", b"taken")]) == [None]
+    assert engine.view().get("records", b"k") == b"taken"
+
+
+def test_a_page_of_zeros_and_a_cut_are_reported_as_damage(tmp_path: Path) -> None:
+    told: list[str] = []
+    engine, path = LmdbEngine(tmp_path, on_damage=told.append), tmp_path / "data.mdb"
+    engine.commit([put(b"k", b"on the page")])
+    engine.check()
+    for at in page_with(path, b"on the page"):
+        overwrite(path, at, bytes(mmap.PAGESIZE))
+    with pytest.raises(Corrupt):
+        engine.view().get("records", b"k")
+    os.truncate(path, 2 * mmap.PAGESIZE)
+    assert isinstance(engine.commit([put(b"a", b"1")])[0], Corrupt)
+    assert len(told) == 2
+    assert "shrunk" in told[1]
+    engine.close()
+
+
+def test_the_map_fits_into_the_addresses_of_the_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert lmdb_opening.fitting_map_bytes(str(tmp_path)) >= 1 << 30
+    monkeypatch.setattr(lmdb_opening, "_can_map", lambda size: size < 1 << 38)
+    assert 1 << 35 < lmdb_opening.fitting_map_bytes(str(tmp_path)) <= 1 << 36
+
+
+def test_a_store_that_fills_its_map_names_the_limit(tmp_path: Path) -> None:
+    engine = LmdbEngine(tmp_path, map_bytes=4 << 20, reserve_bytes=1 << 20)
+    outcomes = [engine.commit([put(b"%d" % n, bytes(500_000))])[0] for n in range(8)]
+    assert "has reached 4 MiB" in str(outcomes[-1])
+    with pytest.raises(AddressesUsedUp):
+        engine.maintain()
+    assert engine.commit([frees_space(lambda t: t.delete("records", b"0"))]) == [None]
+    engine.close()
+
+
+def test_the_lock_file_is_not_used_where_a_change_needs_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """There the reserve is ballast."""
+    for module in (lmdb_opening, reserve):
+        monkeypatch.setattr(module, "writes_in_place", lambda path: False)
+    engine = LmdbEngine(tmp_path, held_bytes=4 << 20)
+    rewrite(engine, 2)
+    assert not any((tmp_path / "lock.mdb").read_bytes())
+    assert sum(path.stat().st_size for path in (tmp_path / "reserve").iterdir()) == 4 << 20
+    engine.close()

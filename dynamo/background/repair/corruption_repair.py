@@ -115,6 +115,14 @@ class CorruptionRepair:
             self._bad_chunks[digest] = None
             self._begin()
 
+    async def fetch_now(self, digests: Sequence[bytes]) -> int:
+        """Fetch missing chunks. Return how many of them cannot be had now, and have to wait."""
+        fetched = await _all([self._mend_chunk(digest) for digest in digests])
+        for digest, is_done in zip(digests, fetched, strict=True):
+            if not is_done:
+                self.chunk_corrupt(digest, MissingChunks((digest,)))
+        return fetched.count(False)
+
     def _begin(self) -> None:
         if self._busy_since is None:
             self._busy_since, self._repaired_before = self.clock.seconds(), self.repaired

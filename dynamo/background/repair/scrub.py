@@ -296,7 +296,7 @@ class Scrubber:
         first = self._place.key[0] if self._place.key else 0
         names = await self.corruption_repair.chunks.names(first)
         records, now = self.recovery.records, self.clock.seconds()
-        unused = await records.unreferenced(names)
+        unused = [] if records.chunks.is_doubted else await records.unreferenced(names)
         old = []
         for name in unused:
             if name not in self._orphans and len(self._orphans) >= ORPHANS_MAX:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.core.phrases import spoken_count
-from dynamo.core.problems.snapshot import Problem, Remedy, Snapshot
+from dynamo.core.problems.snapshot import Problem, Remedy, Severity, Snapshot
 
 WEEK_S = 7 * 86400.0
 
@@ -15,18 +15,25 @@ def disk_problems(seen: Snapshot) -> Iterator[Problem]:
     yield from _failures(seen)
     yield from _room_problems(seen)
     yield from _damages(seen)
+    yield from _set_aside(seen)
 
 
 def _failures(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
-    means = f"{me} cannot store anything. Other nodes keep its writes meanwhile."
-    repair = Remedy("Put the folder back if it was moved, or repair the disk. Then restart.")
-    empty = Remedy(
-        f"If the data is lost, start {me} with an empty data_dir. It gets copies from other nodes."
+    means = f"{me} cannot store anything."
+    if seen.neighbours:
+        means += " Other nodes keep its writes meanwhile."
+    repair = Remedy(
+        "Put the folder back if it was moved, or mount or repair the disk. Restart the node if "
+        "this problem stays."
+    )
+    move = Remedy(
+        f"If the disk is broken, stop {me}, copy what can be read of its data directory to a new "
+        "disk, and start it there. It repairs what is damaged. Keep the old disk until then."
     )
     for fault in disk.faults:
         says = f"The disk of {me} fails: {fault}"
-        yield Problem("disk_fails", "bad", me, says, means, (repair, empty), stops=True)
+        yield Problem("disk_fails", "bad", me, says, means, (repair, move), stops=True)
     if disk.silent_s:
         says = f"The disk of {me} does not answer."
         look = Remedy("Look for disk errors in the system's log.", "dmesg | tail")
@@ -36,9 +43,18 @@ def _failures(seen: Snapshot) -> Iterator[Problem]:
 def _room_problems(seen: Snapshot) -> Iterator[Problem]:
     disk, me = seen.disk, seen.name
     make_room = Remedy("Make room, or add a node.", f"df -h '{disk.where}'")
-    if disk.full:
+    if disk.limit:
+        means = f"{disk.limit} {me} stores no new files. It still reads and deletes."
+        more = Remedy(
+            "Raise the limit on addresses (`ulimit -v`, `LimitAS`) if there is one, and restart. "
+            "Otherwise add a node, or use a kernel with longer addresses."
+        )
+        yield Problem(
+            "disk_full", "bad", me, f"The store of {me} is full.", means, (more,), stops=True
+        )
+    elif disk.full:
         means = (
-            f"{me} stores no new files. It still reads and deletes. The last 64 MiB are reserved "
+            f"{me} stores no new files. It still reads and deletes, because it has reserved room "
             "for that."
         )
         says = f"The disk of {me} is full."
@@ -58,7 +74,7 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
             "note",
             me,
             f"Folders disappeared from {disk.where}, and {me} made them again.",
-            "If files were in them, other nodes still have copies, and the scrub restores them.",
+            "If files were in them, the node fetches copies from other nodes.",
             (Remedy(f"Keep clean-up jobs away from {disk.where}."),),
         )
     if disk.lost:
@@ -76,12 +92,44 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
             ),
         )
     if disk.damaged:
-        yield Problem(
-            "copies_damaged",
-            "warn",
-            me,
+        says = (
             f"{spoken_count(disk.damaged, 'copy', 'copies')} on the disk of {me} "
-            f"{'is' if disk.damaged == 1 else 'are'} damaged.",
-            "Other nodes send good copies to replace what is damaged.",
-            (Remedy("Replace the disk if this happens again."),),
+            f"{'is' if disk.damaged == 1 else 'are'} damaged."
+        )
+        again = Remedy("Replace the disk if this happens again.")
+        if seen.neighbours:
+            means = "Other nodes send good copies to replace what is damaged."
+            yield Problem("copies_damaged", "warn", me, says, means, (again,))
+        else:
+            means = (
+                "There is no other node with a copy, so the files with these parts cannot be read."
+            )
+            restore = Remedy("Store these files again from a backup, or delete them.")
+            yield Problem("copies_damaged", "bad", me, says, means, (restore, again))
+
+
+def _set_aside(seen: Snapshot) -> Iterator[Problem]:
+    aside, me = seen.disk.set_aside, seen.name
+    if aside.stores:
+        worst = max(reversed(aside.stores), key=lambda store: store.is_loss)
+        remedies = [
+            Remedy("Look for disk errors in the system's log.", "dmesg | tail"),
+            Remedy(f"When no file is missing any more, move {worst.folder} away to end this note."),
+        ]
+        if worst.is_loss:
+            remedies.insert(0, Remedy("Store lost files again from a backup."))
+        says = f"The store of {me} was damaged, and {me} has rebuilt it."
+        severity: Severity = "warn" if worst.is_loss else "note"
+        yield Problem("store_rebuilt", severity, me, says, worst.report, tuple(remedies))
+    if aside.unclaimed:
+        yield Problem(
+            "chunks_unclaimed",
+            "note",
+            me,
+            f"{aside.unclaimed} has contents of files that the store of {me} does not know.",
+            "They may belong to a newer or a lost store. They take room, and are never deleted.",
+            (
+                Remedy("If a newer store exists, stop the node and put that one back."),
+                Remedy(f"When no file is missing any more, move {aside.unclaimed} away."),
+            ),
         )

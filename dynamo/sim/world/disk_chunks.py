@@ -160,6 +160,9 @@ class SimChunks:
     negative number if the drive is full.
     """
 
+    is_doubted = False
+    """A simulated drive only loses its store and its chunks together."""
+
     def __init__(
         self, shelves: ChunkFiles, process: Process, room: Callable[[], int | None]
     ) -> None:
@@ -196,6 +199,9 @@ class SimChunks:
         self._check_alive()
         if digest in self._shelves.live:
             self._shelves.set(digest, None)
+
+    def set_aside(self, digest: bytes) -> None:
+        self.delete(digest)
 
     def count(self, first: int) -> Deferred[list[bytes]]:
         return self.names(first)

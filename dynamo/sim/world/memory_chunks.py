@@ -7,7 +7,7 @@ from functools import partial
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFull
-from dynamo.storage.disk.chunks import ASIDE_MAX, digest_of, verify
+from dynamo.storage.disk.chunks import digest_of, verify
 from dynamo.storage.disk.worker_threads import Run, run_here
 
 
@@ -27,7 +27,8 @@ class MemoryChunks:
     ) -> None:
         self.stored = {} if stored is None else stored
         self.aside: dict[bytes, bytes] = {}
-        """The corrupt chunks that reads have found."""
+        """The corrupt chunks that reads have found, and those that no record claims."""
+        self.is_doubted = False
         self.bytes_max = bytes_max
         self._run = run
 
@@ -45,6 +46,10 @@ class MemoryChunks:
 
     def delete(self, digest: bytes) -> None:
         self.stored.pop(digest, None)
+
+    def set_aside(self, digest: bytes) -> None:
+        if digest in self.stored:
+            self.aside[digest] = self.stored.pop(digest)
 
     def count(self, first: int) -> Deferred[list[bytes]]:
         return self.names(first)
@@ -65,7 +70,5 @@ class MemoryChunks:
         if data is None:
             raise MissingChunks((digest,))
         if digest_of(data) != digest:
-            if len(self.aside) < ASIDE_MAX:
-                self.aside[digest] = data
-            del self.stored[digest]
+            self.set_aside(digest)
         return verify(digest, data)

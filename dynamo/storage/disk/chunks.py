@@ -8,7 +8,7 @@
 - Two writers of one chunk cannot conflict, because the name determines the bytes.
 - If a read finds a chunk corrupt, it moves the chunk to `quarantine/` for inspection. The chunk
   then counts as missing and is fetched from another node. Writing a corrupt chunk again repairs it
-  too.
+  too. A file that the disk cannot read stays in its place until then, because the fault may pass.
 
 A chunk is the file `xx/DIGEST`, where `xx` are the first two hex digits of its digest. It is made
 in `tmp/` by write, fsync, rename, and fsync of the directory. Pillai et al., "All file systems are
@@ -18,9 +18,9 @@ comes back after a crash, `dynamo.background.housekeeping.ChunkSweep` removes it
 
 from __future__ import annotations
 
-import errno
 import os
 import threading
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import Protocol
@@ -29,13 +29,19 @@ from blake3 import blake3
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
-from dynamo.storage.disk.files import bytes_free, is_full, sync_directory, write_durably
+from dynamo.storage.disk.files import (
+    BAD_SECTOR,
+    bytes_free,
+    is_full,
+    remedy,
+    sync_directory,
+    write_durably,
+)
 from dynamo.storage.disk.landmarks import Folders
+from dynamo.storage.disk.set_aside import UNCLAIMED
 from dynamo.storage.disk.worker_threads import Run
 
 DIGEST_BYTES = 32
-ASIDE_MAX = 64
-"""The number of corrupt chunks that are kept for inspection. Further ones are deleted."""
 
 
 def digest_of(data: bytes) -> bytes:
@@ -53,8 +59,13 @@ def verify(digest: bytes, data: bytes) -> bytes:
 class Chunks(Protocol):
     """The interface of a chunk store.
 
-    `has` and `delete` block only shortly, and may be called from the committer's thread.
+    `has`, `delete` and `set_aside` block only shortly, and may be called from the committer's
+    thread.
     """
+
+    is_doubted: bool
+    """True while the store may not know all chunks that files need, or may name missing ones
+    (`dynamo.background.repair.chunk_audit`). No chunk counts as left over meanwhile."""
 
     def write(self, digest: bytes, data: bytes) -> Deferred[None]:
         """Store a chunk durably, if it is not there yet.
@@ -80,6 +91,9 @@ class Chunks(Protocol):
 
     def delete(self, digest: bytes) -> None:
         """Delete the chunk, if it exists."""
+
+    def set_aside(self, digest: bytes) -> None:
+        """Take the chunk out of use, if it exists, and keep its bytes."""
 
     def count(self, first: int) -> Deferred[list[bytes]]:
         """Return `names(first)`, and let `bytes_used` include these chunks from now on.
@@ -158,16 +172,30 @@ class FileChunks:
         self._shelves = [
             _ChunkDirectory(os.path.join(self._directory, f"{number:02x}")) for number in range(256)
         ]
+        self._unclaimed = os.path.join(self._directory, UNCLAIMED)
+        self.is_doubted = False
         self._numbers = count()
         self._used = 0
         self._adding = threading.Lock()
         names = ("tmp", "quarantine", *(f"{number:02x}" for number in range(256)))
         try:
             self.folders = Folders(self._directory, names)
-            for unfinished in os.scandir(self._temp):
-                os.unlink(unfinished.path)
         except OSError as error:
-            raise _write_fault(error) from error
+            raise StorageFault(
+                f"{error.filename or self._directory} cannot be used ({error.strerror}). "
+                f"{remedy(error.errno).capitalize()}."
+            ) from error
+        with suppress(OSError):
+            for unfinished in os.listdir(self._temp):
+                os.unlink(os.path.join(self._temp, unfinished))
+
+    def doubt(self) -> None:
+        """Set `is_doubted` at a start, and bring back the chunks that were set aside."""
+        self.is_doubted = True
+        with suppress(OSError):
+            for name in os.listdir(self._unclaimed):
+                if (digest := _named_by(name)) is not None and not self.has(digest):
+                    os.rename(os.path.join(self._unclaimed, name), self._path(digest))
 
     def write(self, digest: bytes, data: bytes) -> Deferred[None]:
         return self._run(partial(self._write, digest, data))
@@ -184,12 +212,26 @@ class FileChunks:
         return found and digest not in self._shelves[digest[0]].new
 
     def delete(self, digest: bytes) -> None:
+        self._remove(digest, None)
+
+    def set_aside(self, digest: bytes) -> None:
+        self._remove(digest, self._unclaimed)
+
+    def _remove(self, digest: bytes, folder: str | None) -> None:
+        """Move a chunk to a folder, or delete it without one."""
         path = self._path(digest)
         with self._shelves[digest[0]].naming:
             size = _size(path)
-            if size is not None:
-                os.unlink(path)
-                self._add(digest, -size)
+            if size is None:
+                return
+            try:
+                if folder is None:
+                    os.unlink(path)
+                else:
+                    _move(path, folder)
+            except OSError as error:
+                raise StorageFault(f"A chunk cannot be removed: {error.strerror}") from error
+            self._add(digest, -size)
 
     def count(self, first: int) -> Deferred[list[bytes]]:
         return self._run(partial(self._count, first))
@@ -244,6 +286,8 @@ class FileChunks:
         except FileNotFoundError:
             raise MissingChunks((digest,)) from None
         except OSError as error:
+            if error.errno in BAD_SECTOR:
+                raise Corrupt(f"The disk cannot read {path}.") from error
             why = error.strerror
             raise StorageFault(f"The chunk {digest.hex()} cannot be read: {why}") from error
 
@@ -251,18 +295,16 @@ class FileChunks:
         try:
             return verify(digest, _bytes_of(path))
         except Corrupt:
-            self._add(digest, -(_size(path) or 0))
-            os.makedirs(self._aside, exist_ok=True)
-            if len(os.listdir(self._aside)) < ASIDE_MAX:
-                os.rename(path, os.path.join(self._aside, os.path.basename(path)))
-            else:
-                os.unlink(path)
+            size = _size(path) or 0
+            with suppress(OSError):  # Otherwise it stays until a good copy replaces it.
+                _move(path, self._aside)
+                self._add(digest, -size)
             raise
 
     def _names(self, first: int) -> list[bytes]:
         try:
             found = [_named_by(name) for name in os.listdir(self._shelves[first].path)]
-        except FileNotFoundError:
+        except (FileNotFoundError, NotADirectoryError):
             return []
         except OSError as error:
             raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error
@@ -309,14 +351,13 @@ class FileChunks:
 
 
 def _bytes_of(path: str) -> bytes:
-    """Return the bytes of a file. Raises `Corrupt` if the disk itself reports a read error."""
-    try:
-        with open(path, "rb", buffering=0) as file:
-            return file.readall()
-    except OSError as error:
-        if error.errno == errno.EIO:
-            raise Corrupt(f"The disk cannot read {path}.") from error
-        raise
+    with open(path, "rb", buffering=0) as file:
+        return file.readall()
+
+
+def _move(path: str, folder: str) -> None:
+    os.makedirs(folder, exist_ok=True)
+    os.rename(path, os.path.join(folder, os.path.basename(path)))
 
 
 def _write_fault(error: OSError) -> StorageFault:
@@ -338,7 +379,7 @@ def _holds(path: str, data: bytes) -> bool:
 def _size(path: str) -> int | None:
     try:
         return os.stat(path).st_size
-    except FileNotFoundError:
+    except OSError:
         return None
 
 

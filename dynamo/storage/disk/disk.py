@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, gatherResults
@@ -18,8 +21,10 @@ from dynamo.storage.disk.chunks import Chunks, FileChunks
 from dynamo.storage.disk.engine import Engine
 from dynamo.storage.disk.files import disk_space, make_private_folder
 from dynamo.storage.disk.health import DiskHealth
-from dynamo.storage.disk.lmdb import LmdbEngine
+from dynamo.storage.disk.label import ChunkLabel, Labeller
+from dynamo.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
 from dynamo.storage.disk.preloader import Preloader
+from dynamo.storage.disk.set_aside import find_set_aside
 from dynamo.storage.disk.worker_threads import Run, WorkerThreads
 from dynamo.wire.node_info import DiskSpace
 
@@ -28,6 +33,9 @@ PROBE_BYTES = 1024 * 1024
 
 RESERVE_BYTES = 64 * 1024 * 1024
 """Free space that only deletes may use. Without it a full disk could not be cleaned up."""
+
+HELD_BYTES = 16 * 1024 * 1024
+"""Room that the store holds for the same purpose, in case another program takes the free space."""
 
 CHUNK_THREADS = 3
 READ_THREADS = 8
@@ -73,34 +81,79 @@ OpenDisk = Callable[[], Disk]
 
 
 class LocalDisk:
-    """The data directory `where`, with LMDB in `store` and chunk files in `chunks`."""
+    """The data directory `where`, with LMDB in `store` and chunk files in `chunks`.
 
-    def __init__(self, where: str | os.PathLike[str], reactor: Any) -> None:
+    `on_damage` is that of `LmdbEngine`.
+    """
+
+    def __init__(
+        self,
+        where: str | os.PathLike[str],
+        reactor: Any,
+        on_damage: Callable[[str], object] = lambda why: None,
+    ) -> None:
         self._where = os.fspath(where)
         make_private_folder(self._where)
         self._writer = WorkerThreads(reactor)
         self._chunk_threads = WorkerThreads(reactor, "chunks", CHUNK_THREADS)
         self._readers = WorkerThreads(reactor, "reader", READ_THREADS)
-        self.engine = LmdbEngine(os.path.join(where, "store"), reserve_bytes=RESERVE_BYTES)
+        self.engine = LmdbEngine(
+            os.path.join(where, "store"),
+            reserve_bytes=RESERVE_BYTES,
+            held_bytes=HELD_BYTES,
+            on_damage=on_damage,
+        )
         self._seconds = reactor.seconds
         self.health = DiskHealth(reactor.seconds)
         self.run: Run = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
-        self.health.space = disk_space(self._where)
+        self.health.space = self._space()
+        self.health.set_aside = find_set_aside(self._where)
+        self._labeller: Labeller | None = None
+        self._restored = 0
         self.chunks = FileChunks(
             os.path.join(where, "chunks"),
             self.health.watch("chunks", self._chunk_threads.run),
             reserve_bytes=RESERVE_BYTES,
         )
 
-    def check(self) -> Deferred[None]:
-        checked = self._chunk_threads.run(self._check)
-        return checked.addCallbacks(self._checked, self._check_failed, (self._seconds(),))
+    def keep_label(self, present: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
+        """Write the label that `present` returns now, with each check, and at the stop."""
+        self._labeller = Labeller(Path(self._where), present)
+        self._labeller.write()
 
-    def _check(self) -> tuple[DiskSpace, int]:
+    def check(self) -> Deferred[None]:
+        since = self._seconds()
+        # The writer's thread looks after the store. The rest must not hold up commits.
+        checked = self._writer.run(self._check_store)
+        checked.addBoth(lambda fault: self._chunk_threads.run(partial(self._check, fault)))
+        return checked.addCallbacks(self._checked, self._check_failed, (since,))
+
+    def _check_store(self) -> None:
         self.engine.check()
+        self.engine.maintain()
+
+    def _space(self) -> DiskSpace:
+        """Return the space of the fuller disk, if the store and the chunks have one each."""
+        paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
+        spaces = [disk_space(path) for path in paths if os.path.isdir(path)]
+        return min(spaces or [disk_space(self._where)], key=lambda space: space.free)
+
+    def _write_label(self) -> None:
+        if self._labeller is not None:
+            with suppress(StorageFault, OSError):
+                self.chunks.folders.check()
+                self._labeller.write()
+
+    def _check(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
+        if self.chunks.folders.restored > self._restored:
+            self._restored, self.chunks.is_doubted = self.chunks.folders.restored, True
+        self._write_label()
+        self.health.set_aside = find_set_aside(self._where)
+        if store_fault is not None:
+            store_fault.raiseException()
         # On a full disk the next check fails, and people want to see how full it is.
-        self.health.space = space = disk_space(self._where)
+        self.health.space = space = self._space()
         # With a quota, the free space of the disk does not tell if a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.full else 1)
         if space.free < RESERVE_BYTES + PROBE_BYTES:
@@ -108,10 +161,12 @@ class LocalDisk:
         return space, self.chunks.folders.restored
 
     def _checked(self, found: tuple[DiskSpace, int], since: float) -> None:
+        self.health.limit = ""
         self.health.note_room(*found, since)
 
     def _check_failed(self, failure: Failure) -> None:
         fault = failure.value
+        self.health.limit = str(fault) if isinstance(fault, AddressesUsedUp) else ""
         if not isinstance(fault, StorageFault):
             fault = StorageFault(f"The data directory {self._where} cannot be used: {fault}")
         self.health.note("check", fault)
@@ -121,4 +176,4 @@ class LocalDisk:
 
     def stop(self) -> Deferred[None]:
         stopped = gatherResults([self._chunk_threads.stop(), self._writer.stop()])
-        return stopped.addCallback(lambda _: None)
+        return stopped.addCallback(lambda _: self._write_label())

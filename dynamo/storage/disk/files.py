@@ -6,11 +6,13 @@ Neither implies the other (Pillai et al., "All file systems are not created equa
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import mmap
 import os
 import stat
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,7 +28,15 @@ DIRECT_BYTES_MIN = 128 << 10
 """Below this size a write through the page cache is cheaper than a direct one."""
 
 O_DIRECT: int = getattr(os, "O_DIRECT", 0)
+IN_PLACE = (0xEF53, 0x58465342, 0x01021994)
+"""The numbers by which Linux names ext4, XFS and tmpfs. They change a file where it lies."""
+
+BAD_SECTOR = (errno.EIO, errno.EBADMSG, errno.EILSEQ, errno.ENODATA, 117)
+"""The codes of file systems for bytes that they cannot read. The last one is Linux's EUCLEAN."""
+
+_KEEP_SIZE = 1
 _local = threading.local()
+_system = ctypes.CDLL(None, use_errno=True)
 
 
 def is_full(code: int | None) -> bool:
@@ -36,7 +46,37 @@ def is_full(code: int | None) -> bool:
 
 def remedy(code: int | None) -> str:
     """Return what an operator can do if a file cannot be written. `code` is the `errno`."""
-    return "make room on its disk" if is_full(code) else "give it to the user of this node"
+    if is_full(code):
+        return "make room on its disk"
+    if code == errno.EROFS:
+        return "look in the system's log why its disk is read-only, and mount it for writing"
+    if code in (errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENOENT, errno.ELOOP):
+        return "see that its disk is mounted, and that no other file or link is in the way"
+    if code in (errno.EACCES, errno.EPERM, None):
+        return "give it to the user of this node"
+    return "look for errors of its disk in the system's log"
+
+
+def writes_in_place(path: str) -> bool:
+    """Return True if this file system is known to need no room for changing a part of a file."""
+    if sys.platform != "linux":
+        return False
+    found = (ctypes.c_long * 32)()  # A `struct statfs`, which begins with the type.
+    return _system.statfs(os.fsencode(path), found) == 0 and found[0] in IN_PLACE
+
+
+def allocate_behind(path: str, start: int, size: int) -> bool:
+    """Allocate room for a file on Linux, and leave its size as it is.
+
+    Return False if the file system cannot do that.
+    """
+    allocate = getattr(_system, "fallocate64", None) or _system.fallocate
+    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        failed = allocate(handle, _KEEP_SIZE, ctypes.c_int64(start), ctypes.c_int64(size))
+        return not failed or ctypes.get_errno() != errno.EOPNOTSUPP
+    finally:
+        os.close(handle)
 
 
 def bytes_free(path: str) -> int:
@@ -137,32 +177,44 @@ class DirectoryLock:
     """
 
     def __init__(self, path: str) -> None:
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
-        self._handles = [os.open(os.path.join(path, "owner.lock"), flags, 0o600)]
+        self._handles = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
+        file = os.path.join(path, "owner.lock")
         try:
-            self._handles.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
-            fcntl.flock(self._handles[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
             self._lock_directory_itself()
+            self._lock_file(file)
         except OSError as error:
-            owner = os.read(self._handles[0], 20).decode("ascii", "replace").strip() or "unknown"
             self.close()
+            if not isinstance(error, BlockingIOError):
+                raise
+            owner = "unknown"
+            with suppress(OSError), open(file, "rb") as text:
+                owner = text.read(20).decode("ascii", "replace").strip() or owner
             raise StorageFault(
                 f"The data directory {path} is in use by another process (pid {owner})."
             ) from error
-        try:
-            os.ftruncate(self._handles[0], 0)
-            os.pwrite(self._handles[0], str(os.getpid()).encode(), 0)
-        except OSError:
-            pass  # The pid is only for the error message. A full disk must not stop a node's start.
 
     def close(self) -> None:
         """Release the directory."""
         while self._handles:
             os.close(self._handles.pop())
 
+    def _lock_file(self, path: str) -> None:
+        try:
+            handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        except OSError as error:
+            if is_full(error.errno) or error.errno == errno.EISDIR:
+                return  # The lock on the directory has to do.
+            raise
+        self._handles.append(handle)
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        # The pid is only for the error message. A full disk must not stop a node's start.
+        with suppress(OSError):
+            os.ftruncate(handle, 0)
+            os.pwrite(handle, str(os.getpid()).encode(), 0)
+
     def _lock_directory_itself(self) -> None:
         try:
-            fcntl.flock(self._handles[1], fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self._handles[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise
         except OSError:

@@ -13,6 +13,7 @@ from typing import TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from dynamo.core.problems.set_aside import SetAside
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.storage.disk.worker_threads import Run
 from dynamo.wire.node_info import DiskSpace
@@ -46,6 +47,9 @@ class DiskHealth:
         self._free: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
         self.space: DiskSpace | None = None
         """The size of the disk and its free space, None if unknown."""
+        self.set_aside = SetAside()
+        self.limit = ""
+        """A sentence if the store cannot grow although the disk has room."""
         self._restored = 0
         self._restored_at: float | None = None
         self.faults: Counter[str] = Counter()

@@ -10,7 +10,7 @@ import os
 import threading
 
 from dynamo.errors import StorageFault
-from dynamo.storage.disk.files import sync_directory
+from dynamo.storage.disk.files import is_full, sync_directory
 
 
 class Landmark:
@@ -22,22 +22,23 @@ class Landmark:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._identity = _identity(path)
+        self._identity = _identity(os.stat(path))
 
-    def check(self) -> None:
-        """Raise `StorageFault` if the path no longer leads to the same file or folder."""
+    def check(self) -> os.stat_result:
+        """Return the status of the file or folder. Raise `StorageFault` if the path no longer leads
+        to the same one."""
         try:
-            found = _identity(self.path)
+            found = os.stat(self.path)
         except FileNotFoundError:
             raise StorageFault(f"{self.path} was moved or deleted while this node runs.") from None
-        if found != self._identity:
+        if _identity(found) != self._identity:
             raise StorageFault(
                 f"{self.path} was replaced by another file or folder while this node runs."
             )
+        return found
 
 
-def _identity(path: str) -> tuple[int, int]:
-    found = os.stat(path)
+def _identity(found: os.stat_result) -> tuple[int, int]:
     return found.st_dev, found.st_ino
 
 
@@ -54,7 +55,12 @@ class Folders:
         self._making = threading.Lock()
         self.restored = 0
         """The number of times that folders were missing."""
-        self._make()
+        try:
+            self._make()
+        except OSError as error:
+            # On a full disk the node starts all the same. `restore` makes the others later.
+            if not (is_full(error.errno) and os.path.isdir(root)):
+                raise
         self._above = Landmark(os.path.dirname(root))
         self._disk = os.stat(root).st_dev
         self._mounted = self._disk != os.stat(os.path.dirname(root)).st_dev

@@ -21,6 +21,7 @@ import os
 import struct
 import sys
 from bisect import bisect_right
+from contextlib import suppress
 
 from dynamo.storage.disk.engine import TouchedPages
 from dynamo.storage.disk.loaded_values import page_of
@@ -40,9 +41,13 @@ NODE_HEAD = 8
 IS_LONG = 1
 """The flag of a node whose value has pages of its own. The node has the number of the first."""
 
-_TREE = struct.Struct("=IHHQQQQQ")
+TREE = struct.Struct("=IHHQQQQQ")
 """What LMDB stores of each table. The third number is the depth of its tree, and the last one is
 the number of the root's page."""
+
+_UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
+"""The errors for a damaged page, and for a lack of addresses. LMDB reads the row later, and reports
+the damage."""
 
 _NO_WAIT = getattr(os, "RWF_NOWAIT", 0) if sys.byteorder == "little" else 0
 
@@ -81,6 +86,8 @@ class LmdbPages:
                 return os.preadv(self._file.fileno(), room, number * PAGE_BYTES, _NO_WAIT) == size
             except BlockingIOError:
                 return False
+            except OverflowError:
+                pass  # The number comes from a damaged page.
             except OSError:
                 self._can_touch = False  # Some file systems and containers do not support this.
         return True
@@ -89,10 +96,15 @@ class LmdbPages:
         """Do the same for up to `count` leaves of a tree, from the row `start` on."""
         if not self._can_touch:
             return TouchedPages(b"", 0, 0)
-        _, _, depth, _, _, _, _, page = _TREE.unpack(tree)
+        _, _, depth, _, _, _, _, page = TREE.unpack(tree)
         stop, numbers = b"", [page] if depth == 1 else []
         for level in range(depth - 1, 0, -1):
-            keys, children = self._branch(page)
+            try:
+                keys, children = self._branch(page)
+            except _UNUSABLE:
+                keys = []
+            if not keys:
+                return TouchedPages(b"", 0, 0)
             first = max(bisect_right(keys, start) - 1, 0)
             behind = first + (count if level == 1 else 1)
             if behind < len(keys):
@@ -108,7 +120,10 @@ class LmdbPages:
 
         Return the number of its last page, or 0 if the value is in memory, short or missing.
         """
-        number, size = self._find_long(tree, key) if self._can_touch else (0, 0)
+        try:
+            number, size = self._find_long(tree, key) if self._can_touch else (0, 0)
+        except _UNUSABLE:
+            return 0
         size += PAGE_HEAD
         if not number:
             return 0
@@ -130,8 +145,9 @@ class LmdbPages:
 
     def _read_behind(self, at: int, size: int) -> None:
         """Let the system read this part of the file, without waiting for it."""
-        pages = self._mapped(at // PAGE_BYTES)
-        pages.madvise(mmap.MADV_WILLNEED, at, min(size, len(pages) - at))
+        with suppress(*_UNUSABLE):
+            pages = self._mapped(at // PAGE_BYTES)
+            pages.madvise(mmap.MADV_WILLNEED, at, min(size, len(pages) - at))
 
     def _mapped(self, number: int) -> mmap.mmap:
         """Return a map of the file that contains this page."""
@@ -156,7 +172,7 @@ class LmdbPages:
 
     def _find_long(self, tree: bytes, key: bytes) -> tuple[int, int]:
         """Return the first page and the size of a value that has pages of its own, or (0, 0)."""
-        _, _, depth, _, _, _, _, number = _TREE.unpack(tree)
+        _, _, depth, _, _, _, _, number = TREE.unpack(tree)
         node = end = 0
         while depth:
             depth -= 1

@@ -7,33 +7,44 @@ become a `StorageFault`. If LMDB refuses a write, the whole transaction counts a
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import lmdb
 
-from dynamo.errors import Corrupt, StorageFault
+from dynamo.errors import StorageFault
 from dynamo.storage.disk.transaction import JournaledTransaction
 
-DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.PanicError)
+DAMAGE = (
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.InvalidError,
+    lmdb.CursorFullError,
+    lmdb.PageFullError,
+    lmdb.IncompatibleError,
+)
 """The exceptions by which LMDB reports a corrupt file."""
+
+ReadFault = Callable[[lmdb.Error], StorageFault]
+"""Notes that a read has failed, and returns the fault that describes it."""
 
 
 class LmdbView:
     """A snapshot of the last commit. It is closed when its holder drops it."""
 
-    __slots__ = ("__weakref__", "_dbs", "_txn", "born", "thread")
+    __slots__ = ("__weakref__", "_dbs", "_fault", "_txn", "born", "thread")
 
-    def __init__(self, txn: Any, dbs: dict[str, Any], born: int) -> None:
+    def __init__(self, txn: Any, dbs: dict[str, Any], born: int, fault: ReadFault) -> None:
         self._txn = txn
         self._dbs = dbs
+        self._fault = fault
         self.born = born
         """The number of commits when the view was opened."""
         self.thread = threading.get_ident()
 
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
-        return _get(self._txn, self._dbs[table], key)
+        return _get(self._txn, self._dbs[table], key, self._fault)
 
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
@@ -48,7 +59,7 @@ class LmdbView:
                     return
                 yield item
         except lmdb.Error as error:
-            raise read_fault(error) from error
+            raise self._fault(error) from error
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         """Yield the keys from `start` on in byte order, without their values.
@@ -60,7 +71,7 @@ class LmdbView:
             if cursor.set_range(start):
                 yield from cursor.iternext(values=False)
         except lmdb.Error as error:
-            raise read_fault(error) from error
+            raise self._fault(error) from error
 
     def close(self) -> None:
         """Close the view, even if its holder still has it."""
@@ -70,29 +81,33 @@ class LmdbView:
 class LmdbTransaction(JournaledTransaction):
     """The write transaction of one commit."""
 
-    def __init__(self, txn: Any, dbs: dict[str, Any]) -> None:
+    def __init__(self, txn: Any, dbs: dict[str, Any], fault: ReadFault) -> None:
         super().__init__()
         self._txn = txn
         self._dbs = dbs
+        self._fault = fault
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        return _get(self._txn, self._dbs[table], key)
+        return _get(self._txn, self._dbs[table], key, self._fault)
 
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield keys like `View.scan`. Writes meanwhile do not disturb it."""
-        cursor = self._txn.cursor(self._dbs[table])
-        found = cursor.set_range(start)
-        while found:
-            key, value = cursor.item()
-            if stop is not None and key >= stop:
-                return
-            yield key, value
-            # Search again, because a write may have moved or deleted the cursor's entry.
-            found = cursor.set_range(key)
-            if found and cursor.key() == key:
-                found = cursor.next()
+        try:
+            cursor = self._txn.cursor(self._dbs[table])
+            found = cursor.set_range(start)
+            while found:
+                key, value = cursor.item()
+                if stop is not None and key >= stop:
+                    return
+                yield key, value
+                # Search again, because a write may have moved or deleted the cursor's entry.
+                found = cursor.set_range(key)
+                if found and cursor.key() == key:
+                    found = cursor.next()
+        except lmdb.Error as error:
+            raise self._fault(error) from error
 
     def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
         try:
@@ -107,18 +122,11 @@ class LmdbTransaction(JournaledTransaction):
             raise
 
 
-def _get(txn: Any, db: Any, key: bytes) -> bytes | None:
+def _get(txn: Any, db: Any, key: bytes, fault: ReadFault) -> bytes | None:
     try:
         value: bytes | None = txn.get(key, None, db)
         return value
     except lmdb.BadValsizeError:
         return None  # The key is empty or too long, so it cannot have been stored.
     except lmdb.Error as error:
-        raise read_fault(error) from error
-
-
-def read_fault(error: lmdb.Error) -> StorageFault:
-    """Return the fault that describes a failed read."""
-    if isinstance(error, DAMAGE):
-        return Corrupt(f"The store is corrupt: {error}")
-    return StorageFault(f"The store cannot be read: {error}")
+        raise fault(error) from error

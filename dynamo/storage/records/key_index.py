@@ -59,7 +59,7 @@ class IndexEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """None if the record was deleted."""
 
 
-_CHANGED: Codec[list[IndexEntry]] = Codec(list[IndexEntry])
+CHANGED: Codec[list[IndexEntry]] = Codec(list[IndexEntry])
 
 IndexChange = tuple[bytes, IndexEntry, int]
 """The row key of an entry, the new entry, and by how much its fingerprint has changed."""
@@ -145,7 +145,7 @@ class KeyIndex:
         """The last row of `changes` that a sweep has deleted."""
         for number, data in view.scan(CHANGES, b""):
             self._sequence = int.from_bytes(number, "big")
-            for entry in _CHANGED.decode(data):
+            for entry in CHANGED.decode(data):
                 self.pending[index_row(entry.bucket_id, entry.key)] = entry
 
     # Called on the committer's thread.
@@ -153,7 +153,7 @@ class KeyIndex:
     def name_changes(self, txn: Transaction, changed: list[IndexEntry]) -> None:
         """Store which keys the running commit changes, at its end."""
         self._sequence += 1
-        txn.put(CHANGES, self._sequence.to_bytes(8, "big"), _CHANGED.encode(changed))
+        txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGED.encode(changed))
 
     # Called in the reactor's thread.
 

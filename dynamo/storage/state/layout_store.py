@@ -83,7 +83,7 @@ class LayoutStore:
             if out:
                 accounting.write_fact(txn, OUT_ROW, ROW_FORMAT)
             if forgot:
-                _note_forgot(txn, layout.version + 1)
+                note_forgot(txn, layout.version + 1)
             return True
 
         def take(news: bool) -> bool:
@@ -111,7 +111,7 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> int:
-            _note_forgot(txn, _layout(txn).version + 1)
+            note_forgot(txn, _layout(txn).version + 1)
             return _forgot(txn)
 
         def take(version: int) -> None:
@@ -140,7 +140,8 @@ class LayoutStore:
         return self.committer.submit(job)
 
 
-def _note_forgot(txn: Transaction, version: int) -> None:
+def note_forgot(txn: Transaction, version: int) -> None:
+    """Store that this node may have forgotten votes up to a layout version, inside a job."""
     accounting.write_fact(txn, FORGOT_ROW, max(version, _forgot(txn)).to_bytes(8))
 
 

@@ -35,6 +35,9 @@ INCARNATION = b"incarnation"
 REMEMBERED_KEY = b"remembered"
 CLUSTER = b"cluster"
 
+FILE = b"file"
+"""The row of `meta` with the inode of the store's file when it was last opened."""
+
 RELEASE = b"release"
 """The row of `meta` with the release that made the data directory. The first ones wrote none."""
 

@@ -1,0 +1,262 @@
+"""Opens a node's data directory, after a look at whether its parts are there and belong together.
+
+Nothing is changed before all reasons for a refusal are ruled out. The node refuses if a part is
+absent or foreign, because its disk may only be unmounted, and a person has to decide. It goes on by
+itself if a part is there and damaged.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import attrs
+
+from dynamo.config import Config
+from dynamo.core.versions.actors import node_of, random_epoch
+from dynamo.errors import Corrupt, DynamoError
+from dynamo.log import make_logger
+from dynamo.node.data_directory import check_owner
+from dynamo.storage.disk.disk import HELD_BYTES, LocalDisk
+from dynamo.storage.disk.engine import Transaction
+from dynamo.storage.disk.files import DirectoryLock, make_private_folder
+from dynamo.storage.disk.label import ChunkLabel, read_label, read_members
+from dynamo.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
+from dynamo.storage.disk.reserve import HeldRoom
+from dynamo.storage.disk.set_aside import UNCLAIMED, has_entries
+from dynamo.storage.disk.transaction import frees_space
+from dynamo.storage.records import accounting
+from dynamo.storage.salvage.inspection import Inspection, inspect
+from dynamo.storage.salvage.replacement import Circumstances, replace_store
+from dynamo.storage.state.layout_store import LAYOUT_ROW
+from dynamo.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REMEMBERED_KEY
+from dynamo.storage.state.store_format import check_format, format_in
+from dynamo.wire.row_codec import LAYOUT, REMEMBERED
+
+STORE, RUN = b"store", b"run"
+"""The rows of `meta` with the two random texts of the label (`dynamo.storage.disk.label`)."""
+
+CONSENT = "accept_loss"
+"""The file by which an operator lets the node start once without a part of its data directory."""
+
+SUSPECT = "suspect"
+"""The file in `store` that makes the next start read the whole store."""
+
+log = make_logger()
+
+
+def note_suspicion(where: Path) -> None:
+    """Make the next start read the whole store in a data directory. Any thread may call this."""
+    for _ in range(2):
+        with suppress(OSError):
+            (where / "store" / SUSPECT).touch(0o600)
+            return
+        HeldRoom(str(where / "store" / DATA_FILE), HELD_BYTES, 0).release()
+
+
+def open_directory(
+    config: Config, reactor: Any, on_damage: Callable[[str], object] = lambda why: None
+) -> LocalDisk:
+    """Return the disk of a node. Raises `DynamoError` or `OSError` if the node must not start.
+
+    `on_damage` is called in any thread, with the reason, if the store turns out damaged later. The
+    next start repairs it.
+    """
+    opening = _Opening(config, Random(os.urandom(32)))
+    opening.prepare()
+
+    def damaged(why: str) -> None:
+        note_suspicion(config.node.data_dir)
+        on_damage(why)
+
+    disk = LocalDisk(config.node.data_dir, reactor, damaged)
+    opening.begin_run(disk)
+    return disk
+
+
+@attrs.define
+class _Opening:
+    """One start of a node."""
+
+    config: Config
+    rng: Random
+    label: ChunkLabel | None = None
+    found: Inspection = attrs.field(factory=Inspection)
+
+    is_same_state: bool = False
+    """True if the store is the one that has last used the chunks, in the same state."""
+
+    @property
+    def store(self) -> Path:
+        return self.config.node.data_dir / "store"
+
+    @property
+    def chunks(self) -> Path:
+        return self.config.node.data_dir / "chunks"
+
+    def prepare(self) -> None:
+        """Check the directory, and rebuild its store if that is damaged."""
+        make_private_folder(str(self.config.node.data_dir))
+        self.label = read_label(self.config.node.data_dir)
+        if not any(os.path.lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE)):
+            self._check_store_is_new()
+            if self.label is None:
+                return
+            self.store.mkdir(exist_ok=True)
+        with closing(DirectoryLock(str(self.store))):
+            suspect = self.store / SUSPECT
+            self.found = inspect(str(self.store / DATA_FILE), is_suspect=suspect.exists())
+            if not self.found.is_foreign:
+                self._check_parts()
+                self._repair()
+            if suspect.exists() and not self.found.damage:
+                log.info("This node has read its whole store, and found no damage.")
+            suspect.unlink(missing_ok=True)
+
+    def begin_run(self, disk: LocalDisk) -> None:
+        """Mark the store and the chunks as used by this start."""
+        name, label, engine, chunks = self.config.node.name, self.label, disk.engine, disk.chunks
+        store = self.found.fact(STORE).decode() or (label.store if label else self._random_text())
+        run = self._random_text()
+
+        @frees_space
+        def job(txn: Transaction) -> None:
+            accounting.write_fact(txn, STORE, store.encode())
+            accounting.write_fact(txn, RUN, run.encode())
+
+        def present() -> tuple[ChunkLabel, bytes]:
+            members = None
+            with suppress(DynamoError):  # The store may be closed already.
+                members = accounting.read_fact(engine.view(), REMEMBERED_KEY)
+            is_sure = is_marked and not chunks.is_doubted
+            return ChunkLabel(
+                name, store, run if is_sure else "", engine.last_commit
+            ), members or b""
+
+        is_marked = engine.commit([job]) == [None]
+        is_whole = self.is_same_state and all(map(chunks.has, self.found.chunks))
+        if not is_whole and (self.found.chunks or self._has_chunks()):
+            chunks.doubt()
+        disk.keep_label(present)
+        with suppress(OSError):
+            (self.config.node.data_dir / CONSENT).unlink()
+
+    def _check_store_is_new(self) -> None:
+        if self.label is not None or self._has_chunks():
+            self._refuse(
+                f"{self.store} has no store, but {self.chunks} belongs to one. If the store is on "
+                "a disk of its own, mount that. If it was moved, move it back.",
+                "the store is lost",
+            )
+
+    def _check_parts(self) -> None:
+        """Raise `DynamoError` unless this node may use the store and the chunks together."""
+        found, label = self.found, self.label
+        facts = [(row, found.meta[row]) for row in (ACTOR, IDENTITY) if row in found.meta]
+        if format_in(found.meta) or not found.damage:
+            check_format(format_in(found.meta), facts)
+        owner, store = node_of(found.fact(ACTOR).decode()), found.fact(STORE).decode()
+        if label is not None and (
+            store not in ("", label.store) or (not store and owner not in ("", label.node))
+        ):
+            other = "another store of that node" if owner == label.node else f"node {label.node}"
+            self._refuse(
+                f"{self.store} has a store of node {owner or 'without a name'}, but {self.chunks} "
+                f"belongs to {other}. Mount the right disks, or put the right folders back.",
+                "the right folder is lost",
+            )
+        if not owner and label is not None and (found.damage or label.commit > found.commit):
+            owner = label.node
+        check_owner(self.config, owner, found.fact(CLUSTER).decode())
+        if not (found.damage or found.meta) and self._has_chunks():
+            self._check_store_is_new()
+        # A folder that is there and empty is how an unmounted disk looks.
+        is_unmounted = os.path.lexists(self.chunks) and not has_entries(self.chunks)
+        is_missed = found.chunks and label is None and not self._has_chunks()
+        if (is_unmounted and store) or (is_missed and (self.chunks.exists() or self._is_alone())):
+            self._refuse(
+                f"{self.chunks} is empty or missing, but the store keeps the contents of large "
+                "files there. If the chunks are on a disk of their own, mount that. If they were "
+                "moved, move them back.",
+                "the chunks are lost",
+            )
+        if is_missed:
+            log.warn(
+                "The chunks in {folder} are missing. This node fetches them from other members, "
+                "if there are any.",
+                folder=self.chunks,
+            )
+
+    def _refuse(self, why: str, loss: str) -> None:
+        """Raise `DynamoError`, unless the operator has accepted the loss."""
+        consent = self.config.node.data_dir / CONSENT
+        if not consent.exists():
+            raise DynamoError(
+                f"{why} Nothing was changed. Only if {loss} for good, run `touch {consent}` and "
+                "start again. The node then deletes nothing, and gets what it lacks from other "
+                "members, if there are any."
+            )
+
+    def _repair(self) -> None:
+        found, label, data = self.found, self.label, self.store / DATA_FILE
+        if not found.damage:
+            if found.missing_bytes:
+                log.warn("{file} was too short, but only lacked unused pages.", file=data)
+                os.truncate(data, data.stat().st_size + found.missing_bytes)
+            if label is not None and label.commit > found.commit:
+                log.warn(
+                    "{file} is older than the chunks beside it, as after a restore from a copy. "
+                    "Chunks that it does not know are kept. If a newer store exists, stop this "
+                    "node and put that one back.",
+                    file=data,
+                )
+            elif label is not None:
+                self.is_same_state = label.run == found.fact(RUN).decode() != ""
+            return
+        if label is None and not self._has_chunks() and not (data.exists() and data.stat().st_size):
+            log.warn("{file} has nothing in it. This node begins with a new store.", file=data)
+            return  # Most likely the very first start was interrupted.
+        log.error(
+            "{file} is damaged: {why}. This node rebuilds it from what can be read, which may take "
+            "some minutes.",
+            file=data,
+            why=found.damage,
+        )
+        given = Circumstances(
+            damage=found.damage,
+            is_alone=self._is_alone(),
+            copies=self.config.replication.n,
+            actor_epoch=random_epoch(self.rng),
+            facts={REMEMBERED_KEY: read_members(self.config.node.data_dir)}
+            if self._members()
+            else {},
+        )
+        told, is_loss = replace_store(self.store, given)
+        (log.error if is_loss else log.warn)("{told}", told=told)
+
+    def _is_alone(self) -> bool:
+        """Return True unless the data directory or the configuration know of other members."""
+        if layout := self.found.fact(LAYOUT_ROW):
+            return LAYOUT.decode(layout).names() == (self.config.node.name,)
+        config = self.config
+        seeds = set(config.cluster.seeds) - {config.listen.cluster, config.advertise.cluster}
+        return not (self._members() or seeds)
+
+    def _members(self) -> set[str]:
+        """Return the names of the other members that the directory remembers."""
+        try:
+            members = REMEMBERED.decode(read_members(self.config.node.data_dir))
+        except Corrupt:
+            return set()
+        return {each.name for each in members if not each.has_left} - {self.config.node.name}
+
+    def _has_chunks(self) -> bool:
+        folders = [UNCLAIMED, *(f"{number:02x}" for number in range(256))]
+        return any(has_entries(self.chunks / name) for name in folders)
+
+    def _random_text(self) -> str:
+        return self.rng.randbytes(8).hex()
