@@ -226,6 +226,8 @@ class SelfCheck:
             restored=health.restored,
             damaged=corruption_repair.progress()[1],
             lost=corruption_repair.unrecoverable_count,
+            set_aside=health.set_aside,
+            limit=health.limit,
         )
 
     def _neighbours(self) -> Iterable[Neighbour]:

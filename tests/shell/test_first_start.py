@@ -174,7 +174,7 @@ def test_a_node_that_has_lost_all_its_secrets_does_not_open_its_port_to_everybod
 
 def test_files_that_belong_to_somebody_else_are_named(tmp_path: Path) -> None:
     (tmp_path / "data" / "secrets" / "members.pem").mkdir(parents=True)
-    with pytest.raises(ConfigError, match=r"members\.pem cannot be written .*give it to the user"):
+    with pytest.raises(ConfigError, match=r"members\.pem cannot be written .*is in the way"):
         start(tmp_path, settings={"secret": STRONG})
 
 

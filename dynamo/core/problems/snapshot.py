@@ -11,6 +11,8 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.core.problems.set_aside import SetAside
+
 Severity = Literal["note", "warn", "bad"]
 """`bad` means that a file cannot be read or written, or may be lost."""
 
@@ -142,6 +144,11 @@ class DiskState:
 
     lost: int = 0
     """Number of files whose copies are corrupt on all owners."""
+
+    set_aside: SetAside = attrs.field(factory=SetAside)
+
+    limit: str = ""
+    """A sentence if the store cannot grow although the disk has room."""
 
 
 @attrs.frozen(kw_only=True)
