@@ -121,8 +121,8 @@ class Form:
         self._signed, self._hash = signed, hashlib.sha256()
         try:
             self._parser = PushMultipartParser(boundary, max_segment_count=parts_max)
-        except MultipartError as error:
-            raise _bad(error) from None
+        except MultipartError:
+            raise _bad() from None
 
     async def make_room(self, size: int) -> MemoryLease | None:
         """Wait until the memory budget has room for `size` bytes of a part.
@@ -163,10 +163,11 @@ class Form:
                 else:
                     self._finished = True
                     self._parser.close()
-            except ParserLimitReached as error:
-                raise BadRequest("bad_form", f"The form exceeds a limit: {error}.") from None
-            except MultipartError as error:
-                raise _bad(error) from None
+            except ParserLimitReached:
+                detail = "The form has too many parts, or a part has too many or too long headers."
+                raise BadRequest("bad_form", detail) from None
+            except MultipartError:
+                raise _bad() from None
         return not self._events
 
 
@@ -238,5 +239,9 @@ def _fields_of(segment: MultipartSegment) -> dict[bytes, bytes]:
     return fields
 
 
-def _bad(error: MultipartError) -> BadRequest:
-    return BadRequest("bad_form", f"The form is not valid multipart: {error}.")
+def _bad() -> BadRequest:
+    return BadRequest(
+        "bad_form",
+        "The form is not valid multipart. It may be cut off, or have another boundary than its "
+        "Content-Type says. Let the client set that header itself, as `curl -F` does.",
+    )

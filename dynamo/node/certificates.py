@@ -45,6 +45,9 @@ def _nothing() -> None:
     """Do nothing, because nobody has to hear of new authorities."""
 
 
+_WRONG_TIME = (9, 10)
+"""OpenSSL's codes for a certificate that has not begun, and for one that has ended."""
+
 log = make_logger()
 
 
@@ -245,8 +248,13 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
             [crypto.X509.from_cryptography(each) for each in chain],
         ).verify_certificate()
     except crypto.X509StoreContextError as error:
-        advice = "" if own else " Add the content of secrets/members.pem to that file."
-        raise BadCertificate(f"{where} is not valid under {files[0]}: {error}.{advice}") from None
+        if error.errors[0] in _WRONG_TIME:
+            why = "It has ended or not begun, or its authority has. Check the clock, or renew it."
+        elif own:
+            why = "No authority in that file has signed it. Add the one that has."
+        else:
+            why = "Add the content of secrets/members.pem to that file."
+        raise BadCertificate(f"{where} is not valid under {files[0]}. {why}") from None
     if certified_name(name) not in certified_names(certificate):
         raise BadCertificate(
             f"{where} does not contain the name of this node, {name!r}, as its common name or as a "
