@@ -1,7 +1,7 @@
 """Compares the cost of a PUT and a GET with that at another commit.
 
     python bench/against.py COMMIT [--rounds 3] [--seconds 10] [--nodes 3 5]
-                                   [--conflicts siblings latest]
+                                   [--conflicts siblings latest strict s3]
 
 Each round starts nodes of that commit and nodes of this tree, side by side. Then they get the same
 load of 4 KiB objects in turns of a second: the commit, this tree, this tree, the commit, and so on.
@@ -14,7 +14,8 @@ standard error. The true ratio is most likely within twice that error.
 
 The clients are spread over all nodes. On three nodes, every node owns every object. On five, two of
 five requests reach a node that does not own the object and must pass the request on. `--conflicts`
-chooses buckets that keep siblings, buckets that keep the latest version, or both.
+chooses the kinds of buckets: those that keep `siblings`, those that keep the `latest` version, and
+those that have `strict` quorums too. `s3` is such a bucket through S3, with signatures checked.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import argparse
 import io
 import json
 import math
+import os
 import signal
 import statistics
 import subprocess
@@ -31,18 +33,28 @@ import tarfile
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.clients import Spec
 from bench.load import KIB, load, say, unit_cost
-from bench.nodes import ROOT, Process, start_nodes, stop_all
+from bench.nodes import ROOT, Process, free_port, start_nodes, stop_all
+from bench.s3 import ADMIN, bearer, make_key
 
 WARM_S = 3.0
 UNIT_S = 2.0
 TURN_S = 1.0
 CLIENTS = 32
+STRICT = {"conflicts": "latest", "quorum": "strict"}
+BUCKETS = {
+    "siblings": {"conflicts": "siblings"},
+    "latest": {"conflicts": "latest"},
+    "strict": STRICT,
+    "s3": STRICT,
+}
+"""The properties of each kind of bucket."""
 
 
 @dataclass(frozen=True)
@@ -85,17 +97,21 @@ class Side:
 class Cluster:
     """Running nodes of one version, and the objects stored there by earlier turns."""
 
-    def __init__(self, side: Side, folder: Path, count: int) -> None:
+    def __init__(self, side: Side, folder: Path, count: int, *, is_s3: bool) -> None:
         self.side = side
         folder.mkdir()
-        self.nodes: list[Process] = start_nodes(folder, count, tree=side.tree)
-        self._ports = [node.port for node in self.nodes]
-        self._stored: dict[str, list[tuple[str, int, int]]] = {}
+        s3_ports = [free_port() for _ in range(count * is_s3)]
+        more, admin = ("access: keys\n", {"Authorization": f"Bearer {ADMIN}"}) if is_s3 else ("",
+        {}) self.nodes: list[Process] = start_nodes(folder, count, more, side.tree, s3_ports, admin)
+        self._ports = s3_ports or [node.port for node in self.nodes] self._access_key: tuple[str,
+        str] | None = None self._stored: dict[str, list[tuple[str, int, int]]] = {}
 
     def add_bucket(self, rule: str) -> None:
-        """Create a bucket that is named like its rule for conflicts."""
-        properties = json.dumps({"conflicts": rule}).encode()
-        status, told = self.nodes[0].ask("PUT", f"/v1/buckets/{rule}", properties)
+        """Create a bucket that is named after its kind."""
+        self._access_key = make_key(self.nodes[0]) if rule == "s3" else None
+        properties = json.dumps(BUCKETS[rule]).encode()
+        headers = self._access_key and bearer(self._access_key)
+        status, told = self.nodes[0].ask("PUT", f"/v1/buckets/of-{rule}", properties, headers)
         if status != 201:
             raise SystemExit(f"{self.side.name} cannot create a bucket: {status} {told!r}")
 
@@ -112,8 +128,10 @@ class Cluster:
         return self._load("GET", rule, seconds)[0]
 
     def _load(self, method: str, rule: str, seconds: float, prefix: str = "") -> tuple[Cost, int]:
-        path, stored = f"/v1/buckets/{rule}/objects/", self._stored[rule] if not prefix else []
+        path = "/of-s3/" if rule == "s3" else f"/v1/buckets/of-{rule}/objects/"
+        stored = self._stored[rule] if not prefix else []
         spec = Spec(self._ports, method, path, CLIENTS, 4 * KIB, seconds, prefix, stored)
+        spec.access_key = self._access_key
         ran = load(spec, self.nodes, name=f"{self.side.name}: {method} {rule}", count=False)
         return Cost(ran.cpu_us, ran.result.p50), ran.result.each
 
@@ -138,7 +156,7 @@ def measure(
     clusters: list[Cluster] = []
     try:
         for side in sides:
-            clusters.append(Cluster(side, folder / f"{len(clusters)}", count))
+            clusters.append(Cluster(side, folder / f"{len(clusters)}", count, is_s3="s3" in rules))
         for rule in rules:
             for cluster in clusters:
                 cluster.add_bucket(rule)
@@ -196,25 +214,24 @@ def main() -> None:
         "--conflicts",
         nargs="+",
         default=["siblings"],
-        choices=["siblings", "latest"],
-        help="which versions the buckets keep if writes conflict",
+        choices=list(BUCKETS),
+        help="the kinds of buckets",
     )
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
+    os.environ["DYNAMO_CLUSTER_ADMIN_TOKEN"] = ADMIN
     with tempfile.TemporaryDirectory(prefix="against-") as name:
         folder = Path(name)
         old = Side(arguments.commit, export(arguments.commit, folder))
         new = Side("here", ROOT)
-        units = []
-        for number in range(arguments.rounds):
-            say(f"Round {number + 1} of {arguments.rounds}:")
-            units.append(unit_cost(folder, UNIT_S).cpu_us)
-            for count in arguments.nodes:
-                where = folder / f"{number}-{count}"
-                where.mkdir()
-                sides = (old, new) if number % 2 == 0 else (new, old)
-                measure(sides, where, arguments.seconds, count, arguments.conflicts)
-        print(table(old, new, statistics.fmean(units)))
+        # Only the nodes for S3 ask for keys.
+        groups = [[rule for rule in arguments.conflicts if (rule == "s3") == is_s3] for is_s3 in
+        (False, True)] units = [] for number in range(arguments.rounds): say(f"Round {number + 1} of
+        {arguments.rounds}:") units.append(unit_cost(folder, UNIT_S).cpu_us) for count, rules in
+        product(arguments.nodes, filter(None, groups)): where = folder /
+        f"{number}-{count}-{rules[0]}" where.mkdir() sides = (old, new) if number % 2 == 0 else
+        (new, old) measure(sides, where, arguments.seconds, count, rules) print(table(old, new,
+        statistics.fmean(units)))
 
 
 if __name__ == "__main__":

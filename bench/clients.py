@@ -60,6 +60,9 @@ class Spec:
     access_key: tuple[str, str] | None = None
     """The id and the secret of the access key with which requests are signed (AWS version 4)."""
 
+    headers: dict[str, str] = field(default_factory=dict)
+    """Further headers of each request. They are not signed."""
+
 
 @dataclass
 class Result:
@@ -167,6 +170,7 @@ class Client(asyncio.Protocol):
         self.port = spec.ports[number % len(spec.ports)]
         self.rng = random.Random(f"{spec.prefix}:{number}:{spec.method}")
         self.host = f" HTTP/1.1\r\nHost: 127.0.0.1:{self.port}\r\n".encode()
+        self.host += "".join(f"{name}: {text}\r\n" for name, text in spec.headers.items()).encode()
         self.length = b"Content-Length: %d\r\n\r\n" % spec.size
         self.weights = [clients * each for _, clients, each in spec.stored]
         self.head = b""

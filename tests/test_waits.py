@@ -21,7 +21,15 @@ WAITS = {
     "handoff": ["mending"],
     "clearing": ["ring change", "key count"],
     "freeing": ["requests under way"],
-    "reaping": ["ring change", "handoff", "clearing", "freeing", "mending", "requests under way"],
+    "reaping": [
+        "ring change",
+        "handoff",
+        "clearing",
+        "freeing",
+        "proposals",
+        "mending",
+        "requests under way",
+    ],
 }
 """Each task, with the tasks that it waits for."""
 

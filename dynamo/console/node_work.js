@@ -14,6 +14,7 @@ const WORDS = {
   refill: "Restore a lost disk",
   clearing: "Delete what moved away",
   tombstones: "Forget deleted files",
+  proposals: "End unfinished conditional writes",
   reaper: "Free the room of deleted buckets",
   lifecycle: "Delete what has expired",
   sweep: "Delete data that no file uses",

@@ -55,6 +55,7 @@ from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.conditions import Condition
 from dynamo.core.versions.file_versions import (
     NULL,
+    is_delete_marker,
     make_delete_marker,
     record_key,
     versioning_of,
@@ -454,10 +455,8 @@ class Coordinator:
             while True:
                 newest, nodes = await self.versions.newest(found, terms, key, full=True)
                 if newest is None:
-                    return await self._read_record(found, key, terms, since, NULL)
-                version = newest.version
-                if newest.is_delete_marker:
-                    version = msgspec.structs.replace(version, deleted=True, stripped=False)
+                    return _without_marker(await self._read_record(found, key, terms, since, NULL))
+                version = _as_shown(newest.version)
                 if not version.stripped:
                     return ReadResult(
                         bucket=found,
@@ -470,7 +469,7 @@ class Coordinator:
                     )
                 result = await self._read_record(found, key, terms, since, newest.id)
                 if result.record.siblings():
-                    return result
+                    return _without_marker(result)
                 # Somebody has deleted this version in the meantime, so look for the next one.
         finally:
             grace.leave(since)
@@ -659,6 +658,19 @@ class Coordinator:
             raise FileExists(bucket.name, key)
         if not there and expect == "present":
             raise NoSuchFile(bucket.name, key)
+
+
+def _as_shown(version: Version) -> Version:
+    """Return the current version of a file as a read shows it. A delete marker is deleted."""
+    if is_delete_marker(version):
+        return msgspec.structs.replace(version, deleted=True, stripped=False)
+    return version
+
+
+def _without_marker(found: ReadResult) -> ReadResult:
+    """Return the read of a current version. The version `null` may have become a delete marker."""
+    shown = tuple(map(_as_shown, found.record.versions))
+    return attrs.evolve(found, record=msgspec.structs.replace(found.record, versions=shown))
 
 
 def _keeps_versions(bucket: Bucket, key: str) -> bool:

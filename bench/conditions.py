@@ -1,0 +1,200 @@
+"""Checks conditional writes on real nodes that are killed, and measures what they cost.
+
+    python bench/conditions.py [--seconds 60] [--versioning]
+
+Three nodes serve S3. The run has four parts:
+
+1. The CPU time of a conditional PUT is compared with that of a plain one, in turns of a second.
+2. 50 clients create one file at once, 20 times.
+3. 24 clients create one file in each round, while one node after the other is killed and started.
+4. 8 clients raise a counter by a read and a conditional write, under the same faults.
+
+A client repeats a request through the next node until it has an answer, as the AWS SDKs do. The
+exit status is 1 if an answer was wrong.
+"""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import hashlib
+import http.client
+import itertools
+import signal
+import statistics
+import sys
+import tempfile
+import threading
+import time
+import uuid
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from bench.clients import Spec
+from bench.load import KIB, load, say
+from bench.nodes import Process, free_port, start_nodes, stop_all
+
+BUCKET = "/bench"
+ABSENT = {"If-None-Match": "*"}
+TRIES = 30
+KILL_EVERY_S = 2.0
+
+
+class Reply(NamedTuple):
+    """The last answer to a request. The status is 0 if there was none."""
+
+    status: int
+    etag: str = ""
+    body: bytes = b""
+
+
+def ask(
+    ports: Sequence[int],
+    first: int,
+    method: str,
+    path: str,
+    body: bytes = b"",
+    headers: Mapping[str, str] | None = None,
+    tries: int = TRIES,
+) -> Reply:
+    """Send a request to the node `first`, and to the next ones until one knows the answer."""
+    fields, reply = {**(headers or {}), "amz-sdk-invocation-id": str(uuid.uuid4())}, Reply(0)
+    for number in range(tries):
+        connection = http.client.HTTPConnection("127.0.0.1", ports[(first + number) % 3], 20)
+        fields["amz-sdk-request"] = f"attempt={number + 1}"
+        try:
+            connection.request(method, BUCKET + path, body, fields)
+            got = connection.getresponse()
+            reply = Reply(got.status, got.getheader("ETag", ""), got.read())
+        except (OSError, http.client.HTTPException):
+            reply = Reply(0)
+        finally:
+            connection.close()
+        if 0 < reply.status < 500:
+            break
+        time.sleep(0.01 * number)
+    return reply
+
+
+@contextmanager
+def killing(nodes: Sequence[Process]) -> Iterator[list[str]]:
+    """Kill and start one node after the other. Yield the list of those that were killed."""
+    ended, killed = threading.Event(), list[str]()
+
+    def run() -> None:
+        for node in itertools.cycle(nodes):
+            if ended.wait(KILL_EVERY_S):
+                return
+            node.kill()
+            killed.append(node.name)
+            node.restart()
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    try:
+        yield killed
+    finally:
+        ended.set()
+        thread.join()
+
+
+def together(count: int, work: Callable[[int], object]) -> list:
+    """Call `work` with the number of each client, all at the same moment."""
+    gate = threading.Barrier(count)
+    with ThreadPoolExecutor(count) as pool:
+        return list(pool.map(lambda number: (gate.wait(), work(number))[1], range(count)))
+
+
+def race(ports: Sequence[int], path: str, clients: int, tries: int, seen: Counter[object]) -> None:
+    """Let clients create one file, and count their statuses and a wrong outcome in `seen`."""
+    replies = together(clients, lambda n: ask(ports, n, "PUT", path, b"%d" % n, ABSENT, tries))
+    statuses = [reply.status for reply in replies]
+    seen.update([*statuses, "rounds"])
+    stored = ask(ports, 0, "GET", path)
+    winners = [number for number, status in enumerate(statuses) if status == 200]
+    is_refused = stored.status == 200 and statuses[int(stored.body)] == 412
+    seen["wrong"] += is_refused or any(stored.body != b"%d" % number for number in winners)
+
+
+def count_up(ports: Sequence[int], client: int, until: float) -> Counter[int]:
+    """Raise the counter until the time is over. Return how often each status came."""
+    seen = Counter[int]()
+    while time.monotonic() < until:
+        read = ask(ports, client, "GET", "/counter")
+        if read.status == 200:
+            body = b"%d" % (int(read.body) + 1)
+            seen[ask(ports, client, "PUT", "/counter", body, {"If-Match": read.etag}).status] += 1
+    return seen
+
+
+def check(nodes: Sequence[Process], ports: Sequence[int], seconds: float) -> bool:
+    """Run the last three parts. Return True if all answers were right."""
+    calm, rough = Counter[object](), Counter[object]()
+    for number in range(20):
+        race(ports, f"/calm-{number}", 50, 1, calm)
+    print(f"50 clients, no faults, no retries: {dict(calm)}")
+    with killing(nodes) as killed:
+        until = time.monotonic() + seconds
+        while time.monotonic() < until:
+            race(ports, f"/rough-{rough['rounds']}", 24, TRIES, rough)
+    print(f"24 clients, {len(killed)} kills: {dict(rough)}")
+    ask(ports, 0, "PUT", "/counter", b"0")
+    with killing(nodes) as killed:
+        until = time.monotonic() + seconds
+        steps = sum(together(8, lambda n: count_up(ports, n, until)), Counter[int]())
+    final, unknown = int(ask(ports, 0, "GET", "/counter").body), steps[0] + steps[503]
+    print(f"8 clients, {len(killed)} kills: the counter is at {final} after {dict(steps)}")
+    is_calm = (calm[200], calm[412]) == (20, 20 * 49)
+    return is_calm and not calm["wrong"] + rough["wrong"] and 0 <= final - steps[200] <= unknown
+
+
+def compare(nodes: Sequence[Process], ports: Sequence[int], turns: int) -> None:
+    """Print the cost of a conditional PUT beside that of a plain one."""
+    costs: dict[str, list[tuple[float, float]]] = {"plain": [], "conditional": []}
+    for turn in range(-2, turns):
+        for kind in sorted(costs, reverse=bool(turn % 2)):
+            spec = Spec(list(ports), "PUT", f"{BUCKET}/", 32, 4 * KIB, 1.0, f"{kind}{turn}")
+            spec.headers = ABSENT if kind == "conditional" else {}
+            ran = load(spec, nodes, name=f"PUT, {kind},", count=False)
+            if turn >= 0:
+                costs[kind].append((ran.cpu_us, ran.result.p50))
+    pairs = list(zip(costs["plain"], costs["conditional"], strict=True))
+    cpu, wait = (statistics.median(b[at] / a[at] for a, b in pairs) for at in (0, 1))
+    print(f"A conditional PUT takes {cpu:.2f} times the CPU and {wait:.2f} times the median wait.")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--seconds", type=float, default=60.0, help="length of parts 3 and 4")
+    parser.add_argument("--turns", type=int, default=10, help="pairs of turns in part 1")
+    parser.add_argument("--versioning", action="store_true", help="keep all versions")
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
+    ports = [free_port() for _ in range(3)]
+    with tempfile.TemporaryDirectory(prefix="dynamo-conditions-") as name:
+        nodes = start_nodes(Path(name), s3_ports=ports)
+        try:
+            ask(ports, 0, "PUT", "")
+            if arguments.versioning:
+                body =
+                b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>" md5 =
+                base64.b64encode(hashlib.md5(body).digest()).decode() ask(ports, 0, "PUT",
+                "?versioning", body, {"Content-MD5": md5})
+            if arguments.turns:
+                compare(nodes, ports, arguments.turns)
+            is_right = check(nodes, ports, arguments.seconds)
+            for node in () if is_right else nodes:
+                say(node.log.read_text()[-1000:])
+        finally:
+            stop_all(nodes)
+    sys.exit(0 if is_right else "Some answers were wrong.")
+
+
+if __name__ == "__main__":
+    main()
