@@ -101,10 +101,12 @@ class Cluster:
         self.side = side
         folder.mkdir()
         s3_ports = [free_port() for _ in range(count * is_s3)]
-        more, admin = ("access: keys\n", {"Authorization": f"Bearer {ADMIN}"}) if is_s3 else ("",
-        {}) self.nodes: list[Process] = start_nodes(folder, count, more, side.tree, s3_ports, admin)
-        self._ports = s3_ports or [node.port for node in self.nodes] self._access_key: tuple[str,
-        str] | None = None self._stored: dict[str, list[tuple[str, int, int]]] = {}
+        more = "access: keys\n" if is_s3 else ""
+        admin = {"Authorization": f"Bearer {ADMIN}"} if is_s3 else {}
+        self.nodes: list[Process] = start_nodes(folder, count, more, side.tree, s3_ports, admin)
+        self._ports = s3_ports or [node.port for node in self.nodes]
+        self._access_key: tuple[str, str] | None = None
+        self._stored: dict[str, list[tuple[str, int, int]]] = {}
 
     def add_bucket(self, rule: str) -> None:
         """Create a bucket that is named after its kind."""
@@ -225,13 +227,18 @@ def main() -> None:
         old = Side(arguments.commit, export(arguments.commit, folder))
         new = Side("here", ROOT)
         # Only the nodes for S3 ask for keys.
-        groups = [[rule for rule in arguments.conflicts if (rule == "s3") == is_s3] for is_s3 in
-        (False, True)] units = [] for number in range(arguments.rounds): say(f"Round {number + 1} of
-        {arguments.rounds}:") units.append(unit_cost(folder, UNIT_S).cpu_us) for count, rules in
-        product(arguments.nodes, filter(None, groups)): where = folder /
-        f"{number}-{count}-{rules[0]}" where.mkdir() sides = (old, new) if number % 2 == 0 else
-        (new, old) measure(sides, where, arguments.seconds, count, rules) print(table(old, new,
-        statistics.fmean(units)))
+        kinds = arguments.conflicts
+        groups = [[each for each in kinds if each != "s3"], ["s3"] * ("s3" in kinds)]
+        units = []
+        for number in range(arguments.rounds):
+            say(f"Round {number + 1} of {arguments.rounds}:")
+            units.append(unit_cost(folder, UNIT_S).cpu_us)
+            for count, rules in product(arguments.nodes, filter(None, groups)):
+                where = folder / f"{number}-{count}-{rules[0]}"
+                where.mkdir()
+                sides = (old, new) if number % 2 == 0 else (new, old)
+                measure(sides, where, arguments.seconds, count, rules)
+        print(table(old, new, statistics.fmean(units)))
 
 
 if __name__ == "__main__":

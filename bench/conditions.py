@@ -42,6 +42,7 @@ from bench.nodes import Process, free_port, start_nodes, stop_all
 
 BUCKET = "/bench"
 ABSENT = {"If-None-Match": "*"}
+VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 TRIES = 30
 KILL_EVERY_S = 2.0
 
@@ -182,10 +183,8 @@ def main() -> None:
         try:
             ask(ports, 0, "PUT", "")
             if arguments.versioning:
-                body =
-                b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>" md5 =
-                base64.b64encode(hashlib.md5(body).digest()).decode() ask(ports, 0, "PUT",
-                "?versioning", body, {"Content-MD5": md5})
+                md5 = base64.b64encode(hashlib.md5(VERSIONING).digest()).decode()
+                ask(ports, 0, "PUT", "?versioning", VERSIONING, {"Content-MD5": md5})
             if arguments.turns:
                 compare(nodes, ports, arguments.turns)
             is_right = check(nodes, ports, arguments.seconds)
