@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import zipfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -15,10 +16,12 @@ import pytest_twisted
 
 from dynamo import __version__
 from tests.support.processes import ROOT, TWISTD, Cluster
+from tests.support.releases import FIRST, RELEASES, unpack
 
 pytestmark = pytest.mark.live
 
 SOURCES = ("setup.py", "pyproject.toml", "README.md", "LICENSE", "dynamo", "twisted")
+INSTALL = ("install", "--no-deps", "--no-index", "--no-compile")
 BROWSER = {"Accept": "text/html"}
 
 
@@ -36,8 +39,10 @@ def run(command: Sequence[str | Path], folder: Path) -> str:
     return done.stdout
 
 
-def build_wheel(folder: Path) -> Path:
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build the wheel in a copy of the sources, so that nothing is left in this repository."""
+    folder = tmp_path_factory.mktemp("package")
     sources = folder / "sources"
     sources.mkdir()
     left_out = shutil.ignore_patterns("__pycache__", "dropin.cache")
@@ -46,10 +51,20 @@ def build_wheel(folder: Path) -> Path:
             shutil.copytree(ROOT / name, sources / name, ignore=left_out)
         else:
             shutil.copy(ROOT / name, sources)
+    return build_wheel(sources, folder)
+
+
+def build_wheel(sources: Path, folder: Path) -> Path:
+    """Build the wheel of some sources, and put it into `folder`."""
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation"]
     run([*pip, "--wheel-dir", folder, "."], sources)
-    (wheel,) = folder.glob("dynamo_node-*.whl")
-    return wheel
+    (built,) = folder.glob("dynamo*.whl")
+    return built
+
+
+def run_pip(python: Path, *arguments: str | Path) -> None:
+    """Run pip for the environment of `python`."""
+    run([sys.executable, "-m", "pip", "--python", python, "--quiet", *arguments], python.parent)
 
 
 def install(wheel: Path, environment: Path) -> Path:
@@ -60,16 +75,17 @@ def install(wheel: Path, environment: Path) -> Path:
     """
     run([sys.executable, "-m", "venv", "--without-pip", environment], wheel.parent)
     python = environment / "bin" / "python"
-    pip = [sys.executable, "-m", "pip", "--python", str(python), "install", "--quiet"]
-    run([*pip, "--no-deps", "--no-index", "--no-compile", wheel], wheel.parent)
+    run_pip(python, *INSTALL, wheel)
     (packages,) = environment.glob("lib/*/site-packages")
     (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
     return python
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_of_the_installed_package_serves_the_console(tmp_path: Path) -> None:
-    python = install(build_wheel(tmp_path), tmp_path / "env")
+async def test_a_node_of_the_installed_package_serves_the_console(
+    tmp_path: Path, wheel: Path
+) -> None:
+    python = install(wheel, tmp_path / "env")
     where = run([python, "-c", "import dynamo; print(dynamo.__file__)"], tmp_path)
     assert Path(where).is_relative_to(tmp_path / "env")
 
@@ -89,6 +105,29 @@ async def test_a_node_of_the_installed_package_serves_the_console(tmp_path: Path
             assert (await cluster.ask("n1", "GET", f"/{path}")).status == 200, path
     finally:
         await cluster.close()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_package_replaces_that_of_an_earlier_release(
+    tmp_path: Path, wheel: Path, release: str
+) -> None:
+    """The first release is the package `dynamo`, which has to be uninstalled first."""
+    old = build_wheel(unpack(release, tmp_path), tmp_path)
+    run([sys.executable, "-m", "venv", "--without-pip", "env"], tmp_path)
+    python = tmp_path / "env" / "bin" / "python"
+    run_pip(python, *INSTALL, old)
+    if release == FIRST:
+        run_pip(python, "uninstall", "--yes", "dynamo")
+    run_pip(python, *INSTALL, "--upgrade", wheel)
+
+    (packages,) = tmp_path.glob("env/lib/*/site-packages")
+    installed = {str(path.relative_to(packages)) for path in packages.rglob("*.py")}
+    with zipfile.ZipFile(wheel) as archive:
+        assert installed == {name for name in archive.namelist() if name.endswith(".py")}
+    assert [path.name for path in packages.glob("*.dist-info")] == [
+        f"dynamo_node-{__version__}.dist-info"
+    ]
 
 
 def scripts() -> list[Path]:

@@ -1,227 +1,294 @@
-"""A test that a cluster can be upgraded node by node, and that the way back is open.
-
-On the way back, each node starts with an empty data directory and gets its data from the others.
-
-The last release is in last_release.tar.xz, so that the test needs neither git nor a network.
-CONTRIBUTING.md says how a release replaces it.
-"""
+"""Tests of the upgrade from each earlier release, node by node, and of the way back."""
 
 from __future__ import annotations
 
+import json
 import random
 import signal
-import subprocess
-import sys
-import tarfile
-from collections.abc import Mapping
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from shutil import rmtree
+from typing import Any
 
 import pytest
 import pytest_twisted
-from twisted.internet.task import deferLater
 
-from tests.support.processes import ROOT, Answer, Cluster, NoAnswer, Process, reactor, until
-from tests.support.running_clients import RunningClients
+from tests.support.checked_load import CheckedLoad
+from tests.support.processes import ROOT, Answer, Cluster, Process
+from tests.support.releases import FIRST, RELEASES, unpack
 
 pytestmark = pytest.mark.live
 
-LAST_RELEASE = Path(__file__).with_name("last_release.tar.xz")
-SETTINGS = {"cluster": {"partitions": 64}}
-CLIENTS = 4
-FILES = 25
-"""Files that each client writes, replaces and deletes again and again."""
-SIZES = (0, 300, 3_000, 60_000, 200_000)
-PAUSE_S = 0.02
-TRY_S = 5.0
-"""Seconds until a client asks another node."""
+NAMES = ("n1", "n2", "n3", "n4")
+BUCKETS = {
+    "plain": {},
+    "strict": {"quorum": "strict"},
+    "latest": {"conflicts": "latest", "quorum": "strict"},
+    "one": {"n": 1, "quorum": "strict"},
+}
+BUSY = ("plain", "strict", "latest")
+"""The buckets that serve all files while a node is away."""
+SECRET = "Vq3kX8tLw2ZpR7mC5hYb9NdJ4sGf6AeU"
+SIZES = {"one": 1_100_000}
+"""The files of this bucket have two chunks."""
+
+FILE = "/v1/buckets/asked/objects/a%2Fb"
+REQUESTS: list[tuple[str, str, bytes | None, dict[str, str]]] = [
+    ("PUT", "/v1/buckets/asked", b'{"n": 2}', {}),
+    ("PUT", "/v1/buckets/asked", b'{"n": 0}', {}),
+    ("GET", "/v1/buckets/asked", None, {}),
+    ("GET", "/v1/buckets", None, {}),
+    ("GET", FILE, None, {}),
+    ("PUT", FILE, b"text", {"Content-Type": "text/plain", "X-Dynamo-Meta-Owner": "ada"}),
+    ("PUT", FILE, b"text", {"X-Dynamo-SHA256": "0" * 64}),
+    ("PUT", FILE, b"text", {"X-Dynamo-Context": "AAAA"}),
+    ("PUT", f"{FILE}?w=0", b"text", {}),
+    ("GET", FILE, None, {}),
+    ("HEAD", FILE, None, {}),
+    ("GET", FILE, None, {"Range": "bytes=1-2"}),
+    ("GET", FILE, None, {"Range": "bytes=9-"}),
+    ("GET", FILE, None, {"If-Match": '"other"'}),
+    ("GET", "/file/asked/a/b", None, {}),
+    ("POST", "/read/file/", b"bucket=asked&name=a/b", {}),
+    ("POST", "/create/bucket/", b"name=asked", {}),
+    ("GET", "/v1/buckets/asked/objects?delimiter=/", None, {}),
+    ("GET", "/v1/buckets/asked/objects", None, {}),
+    ("GET", "/v1/ring/asked/a/b", None, {}),
+    ("DELETE", FILE, None, {}),
+    ("DELETE", "/v1/buckets/asked", None, {}),
+    ("GET", FILE, None, {}),
+    *(("GET", path, None, {}) for path in ("/status/", "/readyz", "/v1/cluster", "/v1/repair")),
+    ("GET", "/v1/ring/plan?join=n9", None, {}),
+]
+"""Requests whose answers must keep their status, their headers and their fields."""
 
 
-class Load(RunningClients):
-    """Clients that read, write and delete their own files, and check every answer.
+class Upgrade:
+    """A cluster under load, and all that its clients have stored."""
 
-    If a node does not answer a request, the client sends it to another one.
-    """
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.load = CheckedLoad(cluster, BUSY)
+        self.files = self.load.files
+        self.contexts: dict[str, str] = {}
+        """Tokens that clients have kept, by the path of their file."""
 
-    def __init__(self, cluster: Cluster, bucket: str, nodes: list[str]) -> None:
-        super().__init__(CLIENTS)
-        self._cluster = cluster
-        self.path = f"/v1/buckets/{bucket}/objects"
-        self.nodes = nodes
-        self.files: dict[str, bytes | None] = {}
-        """The content of each file, or None if it was deleted."""
-        self.retries = 0
+    async def ask(self, status: int, node: str, method: str, path: str, *more: Any) -> Answer:
+        answer = await self.cluster.ask(node, method, path, *more)
+        assert answer.status == status, (node, method, path, answer.body[:300])
+        return answer
 
-    async def more(self, requests: int) -> None:
-        await super().more(requests)
-        assert self.faults == []
+    async def store(self, label: str) -> None:
+        """Store, replace and delete files in each bucket through each node, and keep a token."""
+        names = list(self.cluster.nodes)
+        for bucket in BUCKETS:
+            for node, other in zip(names, [*names[1:], names[0]], strict=True):
+                path = f"/v1/buckets/{bucket}/objects/{label}/{node}"
+                body = self.files[path] = random.Random(path).randbytes(SIZES.get(bucket, 100))
+                await self.ask(200, other, "PUT", path, body, await self._begin(node, path))
+                found = await self.ask(200, node, "GET", path)
+                assert found.body == body
+                self.contexts[path] = found.headers["x-dynamo-context"]
+                gone = f"{path}-gone"
+                await self.ask(204, other, "DELETE", gone, None, await self._begin(node, gone))
+                self.files[gone] = None
 
-    async def stop(self) -> None:
-        await super().stop()
-        assert self.faults == []
+    async def _begin(self, node: str, path: str) -> dict[str, str]:
+        """Store the first version of a file. Return the header with which a write replaces it."""
+        await self.ask(200, node, "PUT", path, b"first")
+        found = await self.ask(200, node, "GET", path)
+        return {"X-Dynamo-Context": found.headers["x-dynamo-context"]}
 
-    async def _client(self, number: int) -> None:
-        rng = random.Random(number)
-        turn = 0
-        while not self._stopping and not self.faults:
-            turn += 1
-            key = f"{number}/{rng.randrange(FILES)}"
-            headers = {"Idempotency-Key": f"{number}-{turn}"}
-            found = await self._read(rng, key)
-            if found is not None and "x-dynamo-context" in found.headers:
-                headers["X-Dynamo-Context"] = found.headers["x-dynamo-context"]
-            if self.files.get(key) is not None and rng.random() < 0.3:
-                await self._ask(rng, "DELETE", key, 204, headers=headers)
-                self.files[key] = None
-            else:
-                body = rng.randbytes(rng.choice(SIZES))
-                await self._ask(rng, "PUT", key, 200, body, headers)
-                self.files[key] = body
-            await deferLater(reactor, PAUSE_S)
+    async def change_buckets(self) -> None:
+        """Make a bucket through each node, and change and delete it through the others."""
+        names = list(self.cluster.nodes)
+        for first in names:
+            path = f"/v1/buckets/of-{first}"
+            await self.ask(201, first, "PUT", path)
+            for r, node in enumerate(names):
+                await self.ask(200, node, "PUT", path, b'{"r": %d}' % (1 + r % 3))
+                for other in names:
+                    assert (await self.ask(200, other, "GET", path)).json()["r"] == 1 + r % 3
+            await self.ask(204, names[0], "DELETE", path)
+            await self.ask(404, first, "GET", path)
 
-    async def _read(self, rng: random.Random, key: str) -> Answer | None:
-        """Read a file. It must be as the last write left it."""
-        wanted = self.files.get(key)
-        found = await self._ask(rng, "GET", key, 404 if wanted is None else 200)
-        if found is not None and wanted is not None and found.body != wanted:
-            self.faults.append(f"GET {key}: {len(found.body)} bytes that were not written last")
+    async def use_contexts(self) -> None:
+        """Replace each file for which a token was kept. No sibling may remain."""
+        names = list(self.cluster.nodes)
+        for number, (path, context) in enumerate(self.contexts.items()):
+            body = self.files[path] = b"with the token " + context.encode()
+            node = names[number % len(names)]
+            await self.ask(200, node, "PUT", path, body, {"X-Dynamo-Context": context})
+
+    async def describe_answers(self, node: str) -> set[str]:
+        """Return a line for the status, each header and each field of the answers to `REQUESTS`."""
+        found = set()
+        for number, (method, path, body, headers) in enumerate(REQUESTS):
+            if method == "POST":
+                headers = {"Content-Type": "application/x-www-form-urlencoded"}
+            answer = await self.cluster.ask(node, method, path, body, headers)
+            parts = [str(answer.status), *answer.headers]
+            if "json" in answer.headers.get("content-type", "") and method != "HEAD":
+                parts += fields_of(answer.json())
+            found |= {f"{number} {method} {path}: {part}" for part in parts}
         return found
 
-    async def _ask(
-        self,
-        rng: random.Random,
-        method: str,
-        key: str,
-        status: int,
-        body: bytes | None = None,
-        headers: Mapping[str, str] | None = None,
-    ) -> Answer | None:
-        """Send a request to one node after the other until one answers it."""
-        told = []
-        for node in rng.sample(self.nodes, len(self.nodes)):
-            try:
-                answer = await self._cluster.ask(
-                    node, method, f"{self.path}/{key}", body, headers, TRY_S
-                )
-            except NoAnswer as error:
-                told.append(str(error))
-            else:
-                if answer.status == status:
-                    self.requests += 1
-                    self.retries += len(told)
-                    return answer
-                told.append(f"{node}: {answer.status} {answer.body[:300]!r}")
-                if answer.status != 503:
-                    break
-        self.faults.append(f"{method} {key}, not {status}: {told}")
-        return None
+    async def restart(self, name: str, code: Path) -> None:
+        """Restart a node with other code, and wait until all members are well."""
+        node = self.cluster[name]
+        await self.load.drain(name)
+        node.send(signal.SIGTERM)
+        assert await node.ended() in (0, -signal.SIGTERM)
+        await self.load.more(20)
+        await self.start(node, code)
+
+    async def start(self, node: Process, code: Path) -> None:
+        node.code = code
+        node.start()
+        await self.cluster.together()
+        await self.cluster.steady()
+        await self.cluster.no_hints()
+        self.load.nodes.append(node.name)
+        await self.load.more(30)
+
+    async def add(self, name: str, code: Path, settings: dict[str, Any]) -> None:
+        node = Process(name, self.cluster["n1"].conf.parent, settings)
+        node.configure([each.cluster for each in self.cluster.nodes.values()])
+        self.cluster.nodes[name] = node
+        await self.start(node, code)
+
+    async def leave(self, name: str) -> None:
+        """Let a node hand over its files and end."""
+        await self.load.drain(name)
+        await self.ask(202, name, "POST", "/v1/cluster/leave")
+        assert await self.cluster[name].ended(60) == 0
+
+    async def go_back(self, name: str, release: str, code: Path) -> None:
+        """Give a node its earlier release, as docs/OPERATING.md says."""
+        if release != FIRST:
+            await self.restart(name, code)
+            return
+        await self.leave(name)
+        rmtree(self.cluster[name].data_dir)
+        await self.start(self.cluster[name], code)
+
+    async def check(self) -> None:
+        """Check that every node returns and lists all files, and no deleted one."""
+        for number, node in enumerate(self.cluster.nodes):
+            for bucket in BUCKETS:
+                base = f"/v1/buckets/{bucket}/objects"
+                listed = (await self.ask(200, node, "GET", base)).json()["objects"]
+                there = [p for p, body in self.files.items() if body is not None and base in p]
+                assert [f"{base}/{entry['key']}" for entry in listed] == sorted(there)
+            for path, body in list(self.files.items())[number :: len(self.cluster.nodes)]:
+                found = await self.ask(404 if body is None else 200, node, "GET", path)
+                assert body is None or found.body == body, path
 
 
-@pytest.fixture
-def last_release(tmp_path: Path) -> Path:
-    """Return a folder with the code of the last release."""
-    folder = tmp_path / "last_release"
-    with tarfile.open(LAST_RELEASE) as archive:
-        archive.extractall(folder)
-    found = subprocess.run(
-        [sys.executable, "-c", "import dynamo; print(dynamo.__file__)"],
-        env={"PYTHONPATH": str(folder)},
-        cwd=folder,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    assert Path(found.stdout).is_relative_to(folder)
-    return folder
+def fields_of(value: Any, at: str = "") -> list[str]:
+    """Return the paths of all fields in JSON. Maps whose keys are names of nodes count as one."""
+    if isinstance(value, list):
+        return [field for each in value for field in fields_of(each, at)]
+    if not isinstance(value, dict) or at.endswith(("clocks", "context", "packets", "dropped")):
+        return [f"{at} {value}" if at in (".code", ".error") else at]
+    named = {name: each for name, each in value.items() if name[:2] not in NAMES}
+    return [at, *(f for name, each in named.items() for f in fields_of(each, f"{at}.{name}"))]
 
 
-async def check(cluster: Cluster, load: Load) -> None:
-    """Check that every node returns and lists all files, and no deleted one."""
-    there = sorted(key for key, body in load.files.items() if body is not None)
-    assert there
-    assert len(there) < len(load.files)
-    for node in cluster.nodes:
-        listed = (await cluster.ask(node, "GET", load.path)).json()
-        assert [entry["key"] for entry in listed["objects"]] == there
-        for key, body in load.files.items():
-            found = await cluster.ask(node, "GET", f"{load.path}/{key}")
-            wanted = (404, None) if body is None else (200, body)
-            assert (found.status, found.body if found.status == 200 else None) == wanted, key
+def settings_of(secret: str | None = None) -> dict[str, Any]:
+    return {"cluster": {"partitions": 64, "secret": secret}}
 
 
-async def restart(cluster: Cluster, name: str, code: Path) -> None:
-    """Restart a node with other code. Wait until all members are well, as `dynamo wait` does."""
-    node = cluster[name]
-    node.send(signal.SIGTERM)
-    assert await node.ended() in (0, -signal.SIGTERM)
-    if code != ROOT:
-        await refuses(node, code)
-        rmtree(node.data_dir)
-    node.code = code
-    node.start()
-    await cluster.together()
-    await cluster.no_hints()
-    await recovered(cluster, name)
-
-
-async def refuses(node: Process, code: Path) -> None:
-    """Check that a program that does not know all rows of a directory does not start on it."""
-    node.code = code
-    node.start()
-    assert await node.ended() == 1
-    assert "Start with an empty data_dir" in node.log_text()
-
-
-async def recovered(cluster: Cluster, name: str) -> None:
-    """Wait until a node has the data that an emptied disk has lost."""
-
-    async def look() -> bool:
-        return (await cluster.members(name))[name]["refill"] is None
-
-    await until(look, f"{name} has recovered its data")
-
-
-@pytest.mark.long
-@pytest_twisted.ensureDeferred
-async def test_clients_do_not_notice_an_upgrade_and_the_way_back(
-    tmp_path: Path, last_release: Path
-) -> None:
-    """While nodes of both versions run, a bucket is made and a node joins."""
-    cluster = Cluster(tmp_path, settings=SETTINGS)
+@asynccontextmanager
+async def running(folder: Path, code: Path, secret: str | None = None) -> AsyncIterator[Upgrade]:
+    """Yield a cluster with files and under load. At the end, check all files and the logs."""
+    cluster = Cluster(folder, NAMES, settings_of(secret))
     for node in cluster.nodes.values():
-        node.code = last_release
+        node.code = code
+    upgrade = Upgrade(cluster)
     try:
         await cluster.start()
         await cluster.steady()
-        assert (await cluster.ask("n1", "PUT", "/v1/buckets/before")).status == 201
-        loads = [Load(cluster, "before", list(cluster.nodes))]
-        loads[0].start()
-        await loads[0].more(200)
-
-        await restart(cluster, "n1", ROOT)
-        await restart(cluster, "n2", ROOT)
-
-        assert (await cluster.ask("n3", "PUT", "/v1/buckets/between")).status == 201
-        loads.append(Load(cluster, "between", list(cluster.nodes)))
-        loads[1].start()
-        late = Process("n4", tmp_path, SETTINGS)
-        late.configure([node.cluster for node in cluster.nodes.values()])
-        late.start()
-        cluster.nodes["n4"] = late
-        await cluster.together()
-        await cluster.steady()
-        for load in loads:
-            load.nodes = list(cluster.nodes)
-
-        await restart(cluster, "n3", ROOT)
-        await loads[1].more(100)
-
-        for name in cluster.nodes:
-            await restart(cluster, name, last_release)
-        for load in loads:
-            await load.more(100)
-            await load.stop()
-            await check(cluster, load)
+        for name, properties in BUCKETS.items():
+            await upgrade.ask(
+                201, "n1", "PUT", f"/v1/buckets/{name}", json.dumps(properties).encode()
+            )
+        await upgrade.store("before")
+        upgrade.load.start()
+        try:
+            yield upgrade
+        finally:
+            await upgrade.load.stop()
+        await upgrade.check()
         assert cluster.tracebacks() == ""
     finally:
         await cluster.close()
+
+
+@pytest.mark.parametrize(
+    "secret", [None, pytest.param(SECRET, marks=pytest.mark.long, id="secret")]
+)
+@pytest.mark.parametrize("release", RELEASES)
+@pytest_twisted.ensureDeferred
+async def test_clients_do_not_notice_an_upgrade(
+    tmp_path: Path, release: str, secret: str | None
+) -> None:
+    async with running(tmp_path, unpack(release, tmp_path), secret) as upgrade:
+        before = await upgrade.describe_answers("n1")
+        for name in NAMES[:2]:
+            await upgrade.restart(name, ROOT)
+        await upgrade.store("between")
+        await upgrade.change_buckets()
+        assert before - await upgrade.describe_answers("n1") == set()
+        for name in NAMES[2:]:
+            await upgrade.restart(name, ROOT)
+        await upgrade.use_contexts()
+        assert before - await upgrade.describe_answers("n1") == set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES)
+@pytest_twisted.ensureDeferred
+async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: str) -> None:
+    old = unpack(release, tmp_path)
+    async with running(tmp_path, old) as upgrade:
+        cluster = upgrade.cluster
+        await upgrade.restart("n1", ROOT)
+        await upgrade.add("n5", ROOT, settings_of())
+        await upgrade.add("n6", old, settings_of())
+        for name in ("n2", "n5"):
+            await upgrade.leave(name)
+            del cluster.nodes[name]
+            await cluster.steady()
+        await upgrade.store("between")
+        await upgrade.use_contexts()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES)
+@pytest_twisted.ensureDeferred
+async def test_the_last_old_member_restarts_and_another_goes_back(
+    tmp_path: Path, release: str
+) -> None:
+    """With a secret, members of the first release are the only ones that talk without TLS."""
+    old = unpack(release, tmp_path)
+    async with running(tmp_path, old, SECRET) as upgrade:
+        for name in NAMES[:3]:
+            await upgrade.restart(name, ROOT)
+        await upgrade.restart("n4", old)
+        await upgrade.go_back("n1", release, old)
+        await upgrade.use_contexts()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES)
+@pytest_twisted.ensureDeferred
+async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: str) -> None:
+    old = unpack(release, tmp_path)
+    async with running(tmp_path, old) as upgrade:
+        for name in NAMES:
+            await upgrade.restart(name, ROOT)
+        await upgrade.store("new")
+        for name in NAMES:
+            await upgrade.go_back(name, release, old)

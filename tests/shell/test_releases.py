@@ -3,6 +3,9 @@ the one before."""
 
 from __future__ import annotations
 
+import msgspec
+
+from dynamo.core.swim.member import MemberRecord
 from dynamo.wire.protocol import CONDITIONAL_WRITES, FORWARDED_WRITES, RESERVED_DOTS
 from tests.support.cluster import GossipCluster
 
@@ -118,3 +121,19 @@ def test_a_raised_version_spreads_and_keeps_an_older_release_out() -> None:
 
     cluster.start("n3", "n1")
     cluster.until(cluster.whole, "n3 is back after its upgrade")
+
+
+def test_a_member_of_an_old_release_that_is_down_counts_as_the_release_of_the_others() -> None:
+    """Gossip does not tell the two releases before 0.2.0 apart."""
+    cluster = GossipCluster()
+    n1, *_ = cluster.form("n1", "n2", "n3")
+    n1.protocol.note_record(MemberRecord("n3", 1, "10.0.0.3:7001"))
+    assert n1.protocol.version_of("n3") == RESERVED_DOTS
+    assert not n1.protocol.has_had_first_release
+
+    first = msgspec.structs.replace(n1.describe(), name="n2", speaks=(1, 1), version="")
+    cluster.run(n1.protocol.note_hello(MemberRecord("n2", 1, "10.0.0.2:7001"), first))
+    assert n1.protocol.members_before(RESERVED_DOTS) == ["n2", "n3"]
+    cluster.pass_time(0.1)
+    assert cluster.start("n1", "n2").protocol.has_had_first_release
+    cluster.until(lambda: cluster.nodes["n3"].protocol.has_had_first_release, "n3 learns it")

@@ -89,7 +89,7 @@ def test_the_headers_of_a_file_in_a_form_are_returned(client: Client, data: byte
         ({"Content-Encoding": "gzip, aws-chunked"}, 501),
         ({"X-Amz-Content-SHA256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}, 501),
         ({"Content-Transfer-Encoding": "base64"}, 501),
-        ({"Content-Security-Policy": "sandbox"}, 501),
+        ({"Content-Features": "color"}, 501),
         ({"Trailer": "Content-MD5"}, 501),
         ({"X-Amz-Copy-Source": "/b/other"}, 501),
         ({"X-Amz-Meta-Colour": "blue"}, 501),
@@ -254,3 +254,13 @@ def test_a_body_that_was_not_signed_changes_nothing(
     assert client.ask("GET", "/v1/buckets/b/objects/new").status == 404
     headers["X-Amz-Content-SHA256"] = hashlib.sha256(body).hexdigest()
     assert client.ask(method, path, body, headers).status in (200, 201)
+
+
+@pytest.mark.parametrize("path", [K, "/file/b/k"])
+def test_a_program_may_send_back_all_headers_that_it_got(client: Client, path: str) -> None:
+    assert client.ask("PUT", K, PACKED, SENT).status == 200
+    got = client.ask("GET", path)
+    assert {"x-dynamo-replicas", "content-security-policy"} <= set(got.headers)
+    sent = {name: value for name, value in got.headers.items() if name != "content-length"}
+    assert client.ask("PUT", K, got.body, sent).status == 200
+    assert returned(client.ask("GET", K)) == SENT
