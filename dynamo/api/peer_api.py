@@ -32,6 +32,7 @@ from dynamo.errors import (
     StorageFault,
     StorageFull,
 )
+from dynamo.interfaces import SpokenVersions
 from dynamo.replica.local import LocalReplica, fit_replies
 from dynamo.wire import node_info, peer_messages
 from dynamo.wire.error_codec import encode_error
@@ -78,7 +79,7 @@ class PeerApi:
     `origin()` returns the origin to put on replies, and `heard` takes the origin of each request.
     `fences` tells which requests their senders have abandoned. Abandoned merges are refused.
     `layout()` returns this node's layout version and the lowest version that it accepts.
-    `is_refused(name)` returns True if a member's release is too old for the cluster's data.
+    `protocol` knows the releases of the members. Without it, all run this one.
     """
 
     app = ApiRoutes()
@@ -94,9 +95,9 @@ class PeerApi:
         heard: Callable[[MessageOrigin], None] = lambda origin: None,
         fences: RequestFences | None = None,
         layout: Callable[[], tuple[int, int]] = lambda: (0, 0),
-        is_refused: Callable[[str], bool] = lambda name: False,
+        protocol: SpokenVersions | None = None,
     ) -> None:
-        self._layout, self._is_refused = layout, is_refused
+        self._layout, self._protocol = layout, protocol
         self._fences = fences or RequestFences()
         self._local = local
         self._signer = signer
@@ -170,7 +171,7 @@ class PeerApi:
         self, origin: MessageOrigin | None, kinds: set[type[peer_messages.PeerRequest]]
     ) -> str:
         """Return why the whole batch is refused, or "" if it is accepted."""
-        if origin is not None and self._is_refused(origin.name):
+        if origin is not None and self._protocol and self._protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         if not kinds.isdisjoint(CARRIERS) and not self._fences.allows(origin):
             return "The sender abandoned this request long ago."
@@ -193,8 +194,10 @@ class PeerApi:
 
         The signature covers the body, so it can only be checked after reading. For a large body, a
         second signature in `ANNOUNCED` covers its length. It is checked before anything is read.
+        Members of the first release do not send it.
         """
-        if type(request.body) is not BufferedBody and not request.isSecure():
+        is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
+        if is_unchecked and not (self._protocol and self._protocol.has_first_release):
             signature = (request.header(ANNOUNCED.lower()) or "").encode("latin-1")
             about = request.method, request.uri, request.body.length
             if not self._signer.verify_announced(self._wall_clock(), signature, *about):

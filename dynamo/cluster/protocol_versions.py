@@ -60,6 +60,13 @@ class ProtocolVersions:
         return self.release if is_hidden else (self.oldest, self.release[1])
 
     @property
+    def has_first_release(self) -> bool:
+        """True if a member runs the first release, also one that is not in the ring yet."""
+        return self.oldest <= FORWARDED_WRITES and any(
+            self.version_of(name) == FORWARDED_WRITES for name in self._members
+        )
+
+    @property
     def has_had_first_release(self) -> bool:
         """True if the first release has founded this cluster, or was a member of it."""
         layout = self._layout()

@@ -504,7 +504,7 @@ class Node(Service):
             self._heard,
             self.tombstone_responder.fences,
             lambda: (self.view.layout.version, self._min_layout()),
-            self.protocol.is_refused,
+            self.protocol,
         )
         observers = self.metrics.request_answered, self.background.admission.request_waited
         self._peer_site = self._sharing.serve_peers(peer.app, *observers, only_members)

@@ -154,6 +154,7 @@ class ScriptedVersions:
 
     older: dict[str, int] = attrs.field(factory=dict)
     raised: int = 0
+    has_first_release: bool = False
     has_had_first_release: bool = False
     met: tuple[int, ...] = ()
 
