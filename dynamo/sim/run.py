@@ -19,6 +19,7 @@ from dynamo.api.node_metrics import why_not_ready
 from dynamo.sim.clients import workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
+from dynamo.sim.clients.races import Races
 from dynamo.sim.faults import faults, scenarios, sleeps
 from dynamo.sim.faults.faults import FAILURES, Faults
 from dynamo.sim.faults.network import LINK_KINDS
@@ -39,7 +40,8 @@ SETTLE_S = 120.0
 
 LOOK_S = 0.5
 SIZES = (5, 5, 5, 5, 5, 5, 3, 4, 7)
-OPERATIONS = 300
+OPERATIONS, OPERATIONS_BESIDE_RACES = 300, 60
+RACES_SHARE = 0.3
 HINTS_ALONE_SHARE = 0.2
 CHANGES_SHARE = 0.5
 READS_MEND_SHARE = 0.5
@@ -128,6 +130,12 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
         drawn += asleep.faults
         first = max(operation.number for operation in operations) + 1
         operations += tuple(sleeps.numbered(asleep.operations, first))
+    if has_races(seed):
+        first = max(operation.number for operation in operations) + 1
+        races = Races(stage.dice("races"), names, stage.clients, first)
+        races.draw(drawn, seconds, links=stage.links)
+        drawn += tuple(races.faults)
+        operations += tuple(operation for operation in races.operations if operation.at < seconds)
     return Plan(
         seed=seed,
         size=size,
@@ -177,7 +185,7 @@ def _operations(
             names=names,
             clients=clients,
             seconds=seconds,
-            rate=OPERATIONS / seconds,
+            rate=(OPERATIONS_BESIDE_RACES if has_races(stage.seed) else OPERATIONS) / seconds,
             members=STAYING_MIN if stage.founders else 0,
         )
     )
@@ -214,6 +222,11 @@ def _amid(
 def changes(seed: int) -> bool:
     """Return whether the ring changes in this run."""
     return Random(f"{seed}:ring").random() < CHANGES_SHARE
+
+
+def has_races(seed: int) -> bool:
+    """Return whether clients race for files with conditional writes in this run."""
+    return Random(f"{seed}:conditions").random() < RACES_SHARE
 
 
 def hints_alone(seed: int) -> bool:

@@ -2,7 +2,8 @@
 
 Each mutant first runs the seeds that are known to find it (`tests.mutants.seeds`). If none of them
 does, it runs other seeds from 1 on until one violates an invariant. With `--first` or `--seeds`,
-only the given seeds are run.
+only the given seeds are run. Otherwise a mutant of conditional writes needs no seed if its
+situation shows it (`tests.mutants.of_conditions`).
 
 All seeds are first run without a mutant. A seed that already fails then is not used.
 
@@ -22,6 +23,8 @@ import dynamo.node
 import dynamo.sim.run
 from dynamo.sim.node_logs import silence
 from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all, slices
+from tests.mutants.of_conditions import SHOWN_BY, has_right_answers
+from tests.mutants.patch import applied
 from tests.mutants.registry import MUTANTS
 from tests.mutants.seeds import KNOWN
 
@@ -51,7 +54,8 @@ def main(arguments: list[str] | None = None) -> int:
     bad: set[int] = set()
     kills: dict[str, Kill] = {}
     if asked.first is None and asked.seeds is None:
-        _hunt({name: KNOWN[name] for name in names if KNOWN[name]}, kills, bad, how)
+        _hunt({name: KNOWN[name] for name in names if KNOWN.get(name)}, kills, bad, how)
+        _play([name for name in names if name in SHOWN_BY and name not in KNOWN], kills)
     left = [name for name in names if name not in kills or kills[name].word == "survived"]
     _hunt(dict.fromkeys(left, rest), kills, bad, how)
     print(_table(list(kills.values())))
@@ -76,6 +80,15 @@ def _hunt(
         tried, cpu = before.tried + kill.tried, before.cpu + kill.cpu
         kills[kill.name] = attrs.evolve(kill, tried=tried, cpu=cpu)
         print(_line(kill), flush=True)
+
+
+def _play(names: list[str], kills: dict[str, Kill]) -> None:
+    """Play the situation of each mutant, and add those that it shows to `kills`."""
+    for name in filter(has_right_answers, names):
+        with applied(MUTANTS[name]):
+            if not has_right_answers(name):
+                kills[name] = Kill(name, "caught", invariant="I19", text=SHOWN_BY[name][0])
+                print(_line(kills[name]), flush=True)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -111,7 +124,7 @@ def _sound(seeds: tuple[int, ...], how: dict[str, Any]) -> set[int]:
 def _line(kill: Kill) -> str:
     text = " ".join(kill.text.split())[:TEXT_CHARS]
     if kill.word == "caught":
-        return f"{kill.name:32} seed {kill.seed}, {kill.invariant}: {text}"
+        return f"{kill.name:32} seed {kill.seed or '-'}, {kill.invariant}: {text}"
     return f"{kill.name:32} {kill.word.upper()} {text}"
 
 

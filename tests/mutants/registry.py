@@ -9,6 +9,7 @@ from __future__ import annotations
 from tests.mutants import (
     of_antientropy,
     of_buckets,
+    of_conditions,
     of_dots,
     of_hints,
     of_members,
@@ -29,6 +30,7 @@ _MODULES = (
     of_buckets,
     of_members,
     of_rings,
+    of_conditions,
 )
 
 MUTANTS: dict[str, Mutant] = {

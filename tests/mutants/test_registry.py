@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterator, Mapping
-from functools import cache
+from functools import cache, partial
 from operator import is_
 from pathlib import Path
 from typing import Any
@@ -15,10 +15,13 @@ import pytest
 import dynamo.node
 from dynamo.core import quorum
 from dynamo.core.versions import record
+from tests.mutants.of_conditions import SHOWN_BY, has_right_answers
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
-from tests.mutants.probes_of_rings import PROBES
+from tests.mutants.probes_of_rings import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS
 from tests.mutants.seeds import KNOWN
+
+PROBES = OTHER_PROBES | {name: partial(has_right_answers, name) for name in SHOWN_BY}
 
 Picture = dict[str, tuple[Mapping[str, Any], dict[str, Any]]]
 """The namespace of each module and class of `dynamo`, and a copy of what it held."""
@@ -80,8 +83,8 @@ def test_every_mutant_has_a_probe_and_says_who_should_notice() -> None:
 
 
 def test_every_mutant_is_named_with_the_seeds_that_are_known_to_find_it() -> None:
-    """The list is empty if no seed is known. Then many seeds are tried."""
-    assert sorted(KNOWN) == sorted(MUTANTS)
+    """The list is empty if no seed is known. A mutant that a situation shows needs no seed."""
+    assert sorted({*KNOWN, *SHOWN_BY}) == sorted(MUTANTS)
     assert all(seed > 0 for seeds in KNOWN.values() for seed in seeds)
 
 
@@ -90,7 +93,7 @@ def test_the_page_tells_of_every_mutant_and_of_a_seed_that_finds_it() -> None:
     told = dict(re.findall(r"^\| ([a-z-]+) \| (\d+) \|", page, re.MULTILINE))
     found = {name: seeds[0] for name, seeds in KNOWN.items() if seeds}
     assert {name: int(seed) for name, seed in told.items()} == found
-    assert [name for name in MUTANTS if f"`{name}`" not in page and name not in found] == []
+    assert [name for name in KNOWN if f"`{name}`" not in page and name not in found] == []
 
 
 @pytest.mark.parametrize(

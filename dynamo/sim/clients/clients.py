@@ -14,10 +14,13 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.file_versions import VERSIONING
 from dynamo.errors import DynamoError
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Ending, HttpClient, Response
 from dynamo.sim.clients.operations import OPERATIONS, read_key, where
+from dynamo.sim.clients.races import EXACT
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.world.history import History, Memory, Outcomes, Place, ReadRow
 from dynamo.sim.world.plan import Operation, Plan
@@ -47,12 +50,27 @@ class Clients:
     def prepare(self) -> None:
         """Create the buckets. Raise `DynamoError` if that takes too long. Simulated time passes."""
         end = self._world.schedule.now + SETUP_S
-        for name, properties in BUCKETS.items():
+        used = {operation.bucket for operation in self._plan.operations}
+        exact = {name: bucket for name, bucket in EXACT.items() if name in used}
+        for name, properties in (BUCKETS | {n: b.properties for n, b in exact.items()}).items():
             request = requests.put_bucket(name, properties)
             while (answer := self._wait_for(request)).status not in (200, 201):
                 if self._world.schedule.now > end:
                     raise DynamoError(f"Bucket {name} could not be made: {answer}.")
                 self._world.run_for(0.5)
+        for name, bucket in exact.items():
+            if bucket.versioning:
+                self._set_versioning(name, bucket.versioning)
+
+    def _set_versioning(self, bucket: str, state: str) -> None:
+        """Set the versioning of a bucket. Only S3 has a request for that, so ask a coordinator."""
+        world, outcomes = self._world, list[object]()
+        coordinator = world.node(world.names[0]).coordinator
+        change = coordinator.change_documents(bucket, lambda _: {VERSIONING: state})
+        Deferred.fromCoroutine(change).addBoth(outcomes.append)
+        world.schedule.run_while(lambda: not outcomes, world.schedule.now + SETUP_S)
+        if not (outcomes and isinstance(outcomes[0], Bucket)):
+            raise DynamoError(f"The versioning of bucket {bucket} could not be set: {outcomes}.")
 
     def _wait_for(self, request: bytes) -> Response:
         """Send a request to the first node, and run the simulation until there is an answer."""
@@ -65,8 +83,11 @@ class Clients:
     def begin(self) -> None:
         """Schedule the operations of the plan, which count their time from now."""
         for operation in self._plan.operations:
-            client = self._clients[operation.client % len(self._clients)]
-            self._world.schedule.callLater(operation.at, client.perform, operation)
+            self._world.schedule.callLater(operation.at, self.perform, operation)
+
+    def perform(self, operation: Operation) -> None:
+        """Begin an operation now."""
+        self._clients[operation.client % len(self._clients)].perform(operation)
 
     def idle(self) -> bool:
         """Return whether no operation is in progress."""
@@ -157,7 +178,7 @@ class SimulatedClient:
         if not operation.again or (answer.status and answer.status < 500):
             return answer
         operation = attrs.evolve(operation, entry=operation.again, patience=0.0)
-        second = await self._request(operation, request, target, head)
+        second = await self._request(operation, requests.second_try(request), target, head)
         farewell = second.farewell or answer.farewell
         if farewell is not None and farewell is not answer.farewell:
             farewell.earlier = answer.farewell

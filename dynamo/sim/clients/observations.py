@@ -32,6 +32,8 @@ class Observations:
     def wrote(self, write: Write) -> None:
         what = "delete" if write.deletes else f"{len(write.body)} B"
         seen = "" if write.seen is None else f" having seen {_ids(write.seen)}"
+        if write.needs is not None:
+            seen = f" if it is {write.needs or 'absent'}"
         text = f"{write.id} ({what}) to {_place(write)} at {write.entry}{seen}: {write.outcome}"
         self._tell(f"c{write.client + 1}", f"{text} {write.status or ''}", write.begun)
         if self._next is not None:

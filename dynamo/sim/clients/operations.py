@@ -10,8 +10,18 @@ import msgspec
 
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Response, request_bytes
+from dynamo.sim.clients.races import EXACT
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.world.history import BucketChange, Listing, Memory, Outcome, ReadRow, Write, body_of
+from dynamo.sim.world.history import (
+    BucketChange,
+    History,
+    Listing,
+    Memory,
+    Outcome,
+    ReadRow,
+    Write,
+    body_of,
+)
 from dynamo.sim.world.plan import Operation
 
 if TYPE_CHECKING:
@@ -160,7 +170,24 @@ async def _write(client: SimulatedClient, operation: Operation) -> None:
         memory = client.memory.get(place)
         if memory is None:
             return  # The read failed, so the client has no context to send.
-    deletes = operation.kind in ("delete", "erase")
+    await _send_write(client, operation, memory)
+
+
+async def _write_if(client: SimulatedClient, operation: Operation) -> None:
+    """Send a write with a condition. If no client has seen a version to name, create the file."""
+    if operation.seen:
+        await read_key(client, operation, False)
+    needs = client.history.last_seen.get((operation.bucket, operation.key), "")
+    if needs or operation.kind != "delete_if":
+        await _send_write(client, operation, None, "" if operation.kind == "create_if" else needs)
+
+
+async def _send_write(
+    client: SimulatedClient, operation: Operation, memory: Memory | None, needs: str | None = None
+) -> None:
+    """Send a write with the context in `memory`, or with a condition (`Write.needs`)."""
+    place = (operation.bucket, operation.key)
+    deletes = operation.kind in ("delete", "erase", "delete_if")
     w = operation.options.get("w")
     write = Write(
         f"w{operation.number}",
@@ -176,9 +203,10 @@ async def _write(client: SimulatedClient, operation: Operation) -> None:
         operation.options.get("quorum"),
         b"" if deletes else body_of(f"w{operation.number}", operation.size),
         again=bool(operation.again),
+        needs=needs,
     )
     client.history.begin(write)
-    answer = await client.request(operation, _write_request(operation, write))
+    answer = await client.request(operation, _write_request(client.history, operation, write))
     write.again, write.farewell = answer.again, answer.farewell
     if answer.status == 200 and operation.kind == "put":
         told = msgspec.json.decode(answer.body)
@@ -187,11 +215,14 @@ async def _write(client: SimulatedClient, operation: Operation) -> None:
             client.wrong("I2", f"{write.id} was stored as {told['etag']}, {where(operation)}")
     if operation.number % 4 or answer.status == 400:
         client.memory.pop(place, None)
-    client.history.end(write, client.now(), outcome_of(answer), answer.status)
+    # These answers to a condition hold for all tries of the request.
+    is_denied = needs is not None and answer.status in (404, 412)
+    outcome = "refused" if is_denied else outcome_of(answer)
+    client.history.end(write, client.now(), outcome, answer.status)
 
 
 async def _conditional(client: SimulatedClient, operation: Operation) -> None:
-    """Send a conditional write, which nodes must refuse with status 501.
+    """Send a conditional write to a bucket that takes none. Nodes must answer 501.
 
     Its bytes are not in the history, so a node that stores them is found out.
     """
@@ -202,7 +233,7 @@ async def _conditional(client: SimulatedClient, operation: Operation) -> None:
     answer = await client.request(operation, request)
     if answer.status == 501 and client.history.watcher is not None:
         client.history.watcher.held("I14")
-    elif not answer.failed:
+    elif 0 < answer.status < 500 and (bucket in BUCKETS or answer.status != 404):
         told = f"{operation.entry} answered a conditional write of {where(operation)}"
         client.wrong("I14", f"{told} with {answer.status}")
 
@@ -248,7 +279,7 @@ def outcome_of(answer: Response) -> Outcome:
     return "unknown"
 
 
-def _write_request(operation: Operation, write: Write) -> bytes:
+def _write_request(history: History, operation: Operation, write: Write) -> bytes:
     bucket, key, options = operation.bucket, operation.key, operation.options
     given = {"bucket": bucket, "name": key}
     if operation.kind == "create":
@@ -260,9 +291,15 @@ def _write_request(operation: Operation, write: Write) -> bytes:
             return requests.fields(b"/delete/file/", **given)
         return requests.form(b"/update/file/", write.body, **given)
     headers = [(b"X-Dynamo-Context", write.context.encode())] if write.context else []
-    if operation.again:
+    if write.needs:
+        headers.append((b"If-Match", b'"%s"' % history.writes[write.needs].etag.encode()))
+    elif write.needs is not None:
+        headers.append((b"If-None-Match", b"*"))
+    if operation.again and bucket in EXACT and operation.number % 2:
+        headers += [(b"amz-sdk-invocation-id", write.id.encode()), requests.FIRST_TRY]
+    elif operation.again:
         headers.append((b"Idempotency-Key", write.id.encode()))
-    if operation.kind == "delete":
+    if write.deletes:
         return requests.on_object(b"DELETE", bucket, key, options, headers)
     headers.append((b"X-Dynamo-Meta-id", write.id.encode()))
     return requests.on_object(b"PUT", bucket, key, options, headers, write.body)
@@ -278,6 +315,9 @@ OPERATIONS: dict[str, Any] = {
     "erase": _write,
     "put": _write,
     "delete": _write,
+    "create_if": _write_if,
+    "replace_if": _write_if,
+    "delete_if": _write_if,
     "look": _look,
     "open": _open,
     "get": _get,

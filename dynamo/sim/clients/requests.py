@@ -17,6 +17,14 @@ _FIELDS = [(b"Content-Type", b"application/x-www-form-urlencoded")]
 
 Headers = list[tuple[bytes, bytes]]
 
+FIRST_TRY = (b"amz-sdk-request", b"attempt=1; max=2")
+"""The header in which Amazon's SDKs number the tries of a request."""
+
+
+def second_try(request: bytes) -> bytes:
+    """Return a request as its client repeats it."""
+    return request.replace(FIRST_TRY[1], b"attempt=2; max=2", 1)
+
 
 def fields(path: bytes, **given: str) -> bytes:
     """Return a POST of a form without a file."""

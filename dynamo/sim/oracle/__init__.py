@@ -27,6 +27,7 @@ from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
+from dynamo.sim.oracle.exact import ExactChecks
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.merkle import TreeChecks
 from dynamo.sim.oracle.operations import OperationChecks
@@ -122,7 +123,10 @@ INVARIANTS: dict[str, Description] = {
         "and in order. Each node counts its objects and bytes correctly."
     ),
     "I13": Description("Content is never damaged. Clients get exactly the bytes that were stored."),
-    "I14": Description("A conditional write is refused with status 501 and changes nothing."),
+    "I14": Description(
+        "A bucket that cannot decide a condition exactly refuses the write with status 501, and "
+        "changes nothing."
+    ),
     "I15": Description(
         "Without faults, everything works. Once no fault has been active for a while, every "
         "operation succeeds in time."
@@ -141,6 +145,11 @@ INVARIANTS: dict[str, Description] = {
     "I18": Description(
         "A node does not collect timers. At rest only a few are pending, however long it has "
         "worked."
+    ),
+    "I19": Description(
+        "Conditions are exact. In a strict bucket that keeps the latest version, one order of all "
+        "reads, writes and deletes of a file explains every answer. A conditional write makes at "
+        "most one version, however often it is repeated, and none if it got 412 or 404."
     ),
 }
 """The promises that every run must keep, by the name that reports use.
@@ -359,6 +368,7 @@ class Oracle:
             rot()
             self._wait(self.settled, STEP_S)
             rest.mended()
+        ExactChecks(rest).check()
 
     def _wait(self, until: Callable[[], bool], step: float, most: float = SETTLE_S) -> None:
         end = self.world.schedule.now + most

@@ -103,6 +103,8 @@ class DiskRegistry:
             for place in self._history.at:
                 for bucket, theirs in self.rows(place):
                     self._located[theirs] = Located(place, bucket)
+                    if row.startswith(theirs + b"\0"):  # It is a version of this file.
+                        self._located[row] = Located((place[0], _key_of(row, bucket)), bucket)
             found = self._located.get(row)
         return found
 
@@ -445,6 +447,10 @@ class DiskRegistry:
     def broken(self, invariant: str, text: str) -> None:
         """Report a violation."""
         self._tally.broken(invariant, self.now(), text)
+
+
+def _key_of(row: bytes, bucket: Bucket) -> str:
+    return row.removeprefix(bucket.bucket_id).decode()
 
 
 def _layout(data: bytes | None) -> Layout:

@@ -325,8 +325,8 @@ class QuiescentChecks:
     def reads(self, work: list[tuple[str, Place, int]], *, must: bool = True) -> list[ReadRow]:
         """Read keys and return the answers.
 
-        `work` contains the node, the key and R of each read. `must` says that a failure is a
-        violation.
+        `work` contains the node, the key and R of each read, or 0 for the bucket's R. `must` says
+        that a failure is a violation.
         """
         found: list[ReadRow] = []
         waiting = list(reversed(work))
@@ -337,7 +337,7 @@ class QuiescentChecks:
             while waiting and under_way[0] < AT_ONCE:
                 node, place, r = waiting.pop()
                 under_way[0] += 1
-                look = self.clients.look(node, place, {"r": str(r)})
+                look = self.clients.look(node, place, {"r": str(r)} if r else {})
                 asked = Deferred.fromCoroutine(look).addCallback(done, node, place, r)
                 asked.addErrback(lambda f: schedule.callLater(0.0, f.raiseException))
 

@@ -108,10 +108,18 @@ class Write:
     farewell: Farewell | None = None
     """The end of the connection, if the client gave up."""
 
+    needs: str | None = None
+    """The condition: the id of the write that must be current, or "" if there must be no file."""
+
     @property
     def place(self) -> Place:
         """The bucket and the key."""
         return (self.bucket, self.key)
+
+    @property
+    def is_denied(self) -> bool:
+        """True if the answer was that the condition does not hold."""
+        return self.needs is not None and self.status in (404, 412)
 
     @property
     def possible(self) -> bool:
@@ -279,13 +287,19 @@ class Watcher(Protocol):
 
 @attrs.define(eq=False)
 class History:
-    """All writes and changes of buckets. It passes each finished event on to its watcher."""
+    """All writes, reads and changes of buckets. It passes each finished event to its watcher."""
 
     writes: dict[str, Write] = attrs.field(factory=dict)
     """All writes by id."""
 
     at: dict[Place, list[Write]] = attrs.field(factory=dict)
     """The writes of each key, in the order in which they began."""
+
+    reads: dict[Place, list[ReadRow]] = attrs.field(factory=dict)
+    """The answered reads of each key, in the order in which they ended."""
+
+    last_seen: dict[Place, str] = attrs.field(factory=dict)
+    """The id of the version of each key that a client has last read or stored."""
 
     by_etag: dict[str, Write] = attrs.field(factory=dict)
     """The writes by the ETag of their bodies."""
@@ -310,6 +324,8 @@ class History:
     def end(self, write: Write, now: float, outcome: Outcome, status: int = 0) -> None:
         """Record the outcome of a write, as far as its client knows it."""
         write.ended, write.outcome, write.status = now, outcome, status
+        if outcome == "acked" and not write.deletes:
+            self.last_seen[write.place] = write.id
         # Even a write that failed may replace what it had seen, unless it was refused.
         for seen in write.seen or () if write.possible else ():
             self.writes[seen].replaced = True
@@ -317,7 +333,10 @@ class History:
             self.watcher.wrote(write)
 
     def add(self, read: ReadRow) -> None:
-        """Pass an answered read on to the watcher."""
+        """Record an answered read."""
+        self.reads.setdefault(read.place, []).append(read)
+        if read.shown:
+            self.last_seen[read.place] = min(read.shown)
         if self.watcher is not None:
             self.watcher.read(read)
 

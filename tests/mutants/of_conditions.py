@@ -1,0 +1,247 @@
+"""Mutants of conditional writes: each leaves out one rule of the protocol.
+
+`SHOWN_BY` names the situation of `tests.conditional.situations` in which the rule matters.
+"""
+
+from __future__ import annotations
+
+from tests.conditional.situations import SITUATIONS
+from tests.mutants.patch import Edit, Mutant
+
+RECORD = "dynamo.core.versions.record"
+PROPOSALS = "dynamo.core.versions.proposals"
+ROUND = "dynamo.coordinator.conditional.rounds:Round"
+WRITER = "dynamo.coordinator.conditional.conditional_writes:ConditionalWriter"
+ACCEPTOR = "dynamo.replica.acceptor:Acceptor"
+TAKE_OVER = "dynamo.replica.take_over:ProposalTakeOver"
+PURGE = "dynamo.storage.records.purge"
+
+SHOWN_BY: dict[str, tuple[str, str]] = {}
+"""The situation that shows each mutant, and the state of versioning in it."""
+
+
+def has_right_answers(name: str) -> bool:
+    """Play the situation of a mutant. Return True if some order explains all answers in it."""
+    situation, versioning = SHOWN_BY[name]
+    return SITUATIONS[situation].play(versioning).is_linearizable()
+
+
+def _without(name: str, breaks: str, situation: str, *edits: Edit, versioning: str = "") -> Mutant:
+    SHOWN_BY[name] = (situation, versioning)
+    return Mutant(name, breaks, ("I19",), edits)
+
+
+MUTANTS = (
+    # The order of versions.
+    _without(
+        "successor-placed-by-time",
+        "A conditional version is ordered by its own time, not directly behind its base.",
+        "plain_write_passes_a_replacement",
+        Edit(f"{PROPOSALS}:propose_version", "place_behind(known, newest, ballot)", "None"),
+    ),
+    _without(
+        "successor-id-by-time",
+        "With versioning, a conditional version gets an id from its own time.",
+        "plain_write_passes_a_replacement",
+        Edit(
+            f"{PROPOSALS}:propose_version",
+            "id_behind(newest, ballot)",
+            'f"{(1 << 64) - 1 - stamp:016x}00000000"',
+        ),
+        versioning="Enabled",
+    ),
+    _without(
+        "place-without-etag",
+        "A conditional version passes all plain writes with the stamp of its base.",
+        "two_plain_writes_have_one_stamp",
+        Edit(f"{PROPOSALS}:place_behind", "return stamp, etag,", 'return stamp, "~",'),
+    ),
+    _without(
+        "tags-move-a-version",
+        "A change of its tags gives a conditional version another place.",
+        "tags_change_during_a_replacement",
+        Edit(f"{RECORD}:Version.change", "follows=self.follows", "follows=None"),
+    ),
+    # Votes.
+    _without(
+        "stored-without-a-vote",
+        "A version is stored as soon as its condition was checked.",
+        "decision_is_not_stored_yet",
+        Edit(f"{ROUND}.decide", "await self._ask(accept)", "pass"),
+    ),
+    _without(
+        "open-proposal-passed-over",
+        "A round does not complete a proposal that may have been decided.",
+        "delete_is_decided_while_a_replacement_begins",
+        Edit(f"{WRITER}._run", "if unfinished is None:", "if True:"),
+    ),
+    _without(
+        "answered-when-decided",
+        "The client is answered before a majority has stored the decision.",
+        "read_comes_between_decision_and_merge",
+        Edit(f"{ROUND}._store", "await spread.answered", "spread.answered.addErrback(id)"),
+    ),
+    _without(
+        "promise-broken",
+        "An owner accepts a proposal with a lower ballot than it has promised.",
+        "accept_comes_after_a_higher_promise",
+        Edit(f"{ACCEPTOR}._accept", "if proposal.ballot < self.promises.of(place):", "if False:"),
+    ),
+    _without(
+        "ballot-promised-twice",
+        "An owner promises one ballot to two rounds.",
+        "two_rounds_have_one_ballot",
+        Edit(f"{ACCEPTOR}._prepare", "op.ballot <= self", "op.ballot < self"),
+    ),
+    _without(
+        "promised-during-a-commit",
+        "An owner promises without waiting for the proposal that is on its way to the disk.",
+        "prepare_meets_a_commit",
+        Edit(f"{ACCEPTOR}._prepare", "self._turns.of(place)", "KeyLocks().of(place)"),
+    ),
+    _without(
+        "latest-place-completed",
+        "A round completes the proposal with the latest place, not the highest ballot.",
+        "three_creates_meet_a_settled_tombstone",
+        Edit(
+            f"{PROPOSALS}:open_proposal",
+            "proposal: proposal.ballot,",
+            "proposal: [v.place for v in proposal.record.versions],",
+        ),
+    ),
+    _without(
+        "closed-proposal-completed",
+        "A round completes a proposal that has lost to a later decision.",
+        "lost_proposal_has_a_later_place_than_the_winner",
+        Edit(f"{PROPOSALS}:open_proposal", " and last.ballot > decided_ballot(known)", ""),
+    ),
+    _without(
+        "plain-write-closes-a-proposal",
+        "A decided proposal is not completed if a plain write has passed it.",
+        "decided_version_is_read_but_passed_by_a_plain_write",
+        Edit(
+            f"{PROPOSALS}:open_proposal",
+            "max(accepted,",
+            "max((p for p in accepted if not known.versions "
+            "or any(v.place > known.versions[0].place for v in p.record.versions)),",
+        ),
+    ),
+    _without(
+        "closed-before-it-is-stored",
+        "With versioning, a proposal is closed before a majority has its version.",
+        "version_reaches_one_owner_and_is_replaced",
+        Edit(f"{ROUND}.decide", "proposal.decision()", "proposal.decision()[::-1]"),
+        versioning="Enabled",
+    ),
+    _without(
+        "promises-lost-in-a-restart",
+        "An owner that restarts forgets what it has promised.",
+        "owners_restart_after_their_promise",
+        Edit(f"{ACCEPTOR}.__attrs_post_init__", "self.promises.promise_all(self._bound)", "pass"),
+    ),
+    # Tombstones.
+    _without(
+        "purged-in-one-round",
+        "A tombstone is deleted without having been settled on all owners.",
+        "one_owner_misses_the_purge",
+        Edit(f"{PURGE}:needs_settling", "return is_file and", "return False and"),
+    ),
+    _without(
+        "settled-tombstone-wins",
+        "A settled tombstone keeps its place, and so wins over a file that is created.",
+        "one_owner_keeps_a_settled_tombstone",
+        Edit(f"{RECORD}:Version.order", "if self.deleted and self.is_settled:", "if False:"),
+    ),
+    _without(
+        "purged-despite-a-proposal",
+        "A tombstone is purged although an owner still has a proposal for its file.",
+        "owner_has_only_the_proposal_of_a_deleted_file",
+        Edit(f"{PURGE}:_is_clean", "proposal_rows.has_proposal(txn, bucket_id, key)", "False"),
+    ),
+    _without(
+        "accept-passes-the-fence",
+        "A proposal from before the purge of a tombstone is still accepted.",
+        "accept_arrives_after_the_purge",
+        Edit("dynamo.api.peer_api:PeerApi._why_not", "(CARRIERS)", "({*CARRIERS} - {Accept})"),
+    ),
+    # Owners that lack data.
+    _without(
+        "empty-owner-votes",
+        "An owner that has lost its disk votes before it has copied anything back.",
+        "empty_owner_is_asked_to_vote",
+        Edit(f"{ACCEPTOR}._get_ready", " or self.lacks_data(*place)", ""),
+    ),
+    _without(
+        "proposals-not-copied-back",
+        "An owner that has lost its disk copies records back, but no proposals.",
+        "owner_loses_a_decided_proposal",
+        Edit(f"{TAKE_OVER}._copy", "await self._store(proposal)", "pass"),
+    ),
+    _without(
+        "sources-promise-nothing",
+        "The members from which an owner copies proposals still accept lower ballots.",
+        "lost_vote_would_complete_a_majority",
+        Edit(f"{ACCEPTOR}._hand_over", "await self.promise_all(op.ballot)", "pass"),
+    ),
+    _without(
+        "new-owner-without-proposals",
+        "A new owner copies records, but no proposals.",
+        "new_owner_comes_after_a_decision",
+        Edit(f"{TAKE_OVER}._is_owned", "(view.ring, view.second_ring)", "(view.ring,)"),
+    ),
+    _without(
+        "decided-by-one-ring",
+        "While the ring changes, a majority of one ring decides.",
+        "reads_switch_while_a_round_sleeps",
+        Edit(f"{ROUND}.__init__", ".by_ring", ".by_ring[:1]"),
+    ),
+    # Repeated requests.
+    _without(
+        "stored-try-unknown",
+        "A repeated request is judged anew although an earlier try was stored.",
+        "answer_is_lost_and_the_file_replaced",
+        Edit(f"{WRITER}._go_on", "if known.has_write(", "if False and known.has_write("),
+    ),
+    _without(
+        "refusal-not-decided",
+        "A repeated request gets 412 while the proposal of an earlier try is still open.",
+        "second_try_is_refused_while_the_first_is_proposed",
+        Edit(f"{WRITER}._go_on", "if may_have_proposal:", "if False:"),
+    ),
+    _without(
+        "refused-try-unknown",
+        "A late try of a request is stored although another one got 412.",
+        "first_try_wakes_after_the_refusal",
+        Edit(f"{WRITER}._go_on", "if refusal is not None:", "if False:"),
+    ),
+    _without(
+        "forgotten-try-refused",
+        "A repeated request gets 412 although the record may have forgotten that it was stored.",
+        "request_is_forgotten_before_its_retry",
+        Edit(f"{RECORD}:Record.may_have_forgotten", "return len(stamps)", "return 0"),
+    ),
+    # Writing back.
+    _without(
+        "read-not-written-back",
+        "A read shows a version that too few owners have.",
+        "read_meets_a_write_that_reached_one_owner",
+        Edit("dynamo.coordinator.coordinator:Coordinator._read_record", "terms.is_exact", "False"),
+    ),
+    _without(
+        "newest-not-written-back",
+        "With versioning, a read shows a version that too few owners have.",
+        "read_meets_a_write_that_reached_one_owner",
+        Edit(
+            "dynamo.coordinator.versioning.file_versions:FileVersions.newest",
+            "[] if terms.is_exact else None",
+            "None",
+        ),
+        versioning="Enabled",
+    ),
+    _without(
+        "refusal-not-written-back",
+        "A request gets 412 because of a version that too few owners have.",
+        "refusal_rests_on_a_write_that_reached_one_owner",
+        Edit(f"{WRITER}._confirm", "await self.write_back", "False and await self.write_back"),
+    ),
+)

@@ -1,0 +1,53 @@
+"""Simulated clients race for files, and the oracle judges their answers."""
+
+from __future__ import annotations
+
+from random import Random
+
+from dynamo.sim.clients.races import EXACT, WEIGHTS, Races
+from dynamo.sim.run import run
+from dynamo.sim.world.plan import Plan, PlannedFault
+from tests.mutants.patch import applied
+from tests.mutants.registry import MUTANTS
+
+NAMES = ("n1", "n2", "n3")
+
+
+def races(seed, faults=(), *, links=True):
+    drawn = Races(Random(seed), NAMES, clients=4, first=1)
+    drawn.draw(faults, 5.0, links=links)
+    return drawn
+
+
+def short_run():
+    operations = tuple(races(0).operations)
+    return run(Plan(seed=1, size=3, clients=4, seconds=11, operations=operations, faults=()))
+
+
+def test_races_use_every_kind_of_request_in_every_kind_of_bucket():
+    drawn = {(o.kind, o.bucket) for seed in range(20) for o in races(seed).operations}
+    assert drawn == {(kind, bucket) for kind in WEIGHTS for bucket in EXACT}
+
+
+def test_a_race_begins_just_before_a_fault():
+    kill = PlannedFault(at=50.0, kind="kill", targets=("n1",), seconds=10.0)
+    assert any(49.98 < o.at < 50.0 for seed in range(3) for o in races(seed, [kill]).operations)
+
+
+def test_races_bring_faults_of_their_own_unless_only_links_may_fail():
+    assert races(0, links=False).faults
+    assert not races(0, links=True).faults
+
+
+def test_clients_win_lose_and_give_up_and_one_order_explains_it():
+    outcome = short_run()
+    assert [violation.text for violation in outcome.tally.violations] == []
+    assert outcome.tally.exercised["I19"] > 100
+    for told in ("create_if 200", "create_if 412", "replace_if 200", "replace_if timeout"):
+        assert outcome.operations[told]
+
+
+def test_the_oracle_notices_writes_that_nobody_has_voted_on():
+    with applied(MUTANTS["stored-without-a-vote"]):
+        violations = short_run().tally.violations
+    assert any("no order explains" in violation.text for violation in violations)
