@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Response, request_bytes
@@ -92,8 +93,11 @@ class RepairChecks:
 
         An owner that also keeps a copy for others answers with both merged, so it is left out. So
         is one whose disk stands still. An owner with a corrupt row does not answer, and then the
-        read is not judged.
+        read is not judged. With versioning, a read is a scan, which leaves repairs to anti-entropy.
         """
+        found = self.rest.registry.locate(row)
+        if found is not None and versioning_of(found.bucket.properties):
+            return False
         owners, world = self.rest.owners(row), self.rest.world
         mirrors = [self.rest.registry.mirrors.get(owner) for owner in owners]
         if any(mirror is None or row in mirror.held for mirror in mirrors):
