@@ -443,6 +443,14 @@ def refusal_rests_on_a_write_that_reached_one_owner(stage):
     stage.read("y")
 
 
+@situation(404, gone=200, versionings=("Suspended",))
+def delete_marker_comes_between_the_scan_and_the_read(stage):
+    stage.reach("z", Read="")
+    stage.read("z")
+    stage.delete("x", "gone")
+    stage.reach("z")
+
+
 @situation(404, a=200, gone=200, b=404)
 def delete_is_decided_while_a_replacement_begins(stage):
     stage.put("x", "a")

@@ -205,7 +205,7 @@ class Stage:
 
         async def read(begun):
             found = await self.node(at).coordinator.get("b", self.key, options=RequestOptions())
-            shown = b"".join(version.body for version in found.record.siblings()).decode()
+            shown = "".join(v.body.decode() or "empty" for v in found.record.siblings())
             self._statuses[name] = shown or 404
             self._calls[name] = Call(name, begun, schedule.now, shown)
 
