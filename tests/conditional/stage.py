@@ -25,7 +25,7 @@ from dynamo.coordinator.requests import Attempt, RequestOptions
 from dynamo.core.versions.file_versions import VERSIONING
 from dynamo.core.versions.record import RETRY_KEY_BYTES
 from dynamo.errors import DynamoError, NoSuchFile, NotReady, PeerUnreachable, PreconditionFailed
-from dynamo.sim.oracle.linearizability import ABSENT, Call, find_contradiction
+from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 from dynamo.sim.world.history import etag_of
 from dynamo.wire.peer_messages import Scan
 from tests.shell.test_disk_recovery import refill
@@ -148,19 +148,19 @@ class Stage:
     # Clients.
 
     def put(self, at, name, *, wait=True):
-        self._write(at, Call(name, 0, 0, None, name), wait)
+        self._write(at, ClientCall(name, 0, 0, None, name), wait)
 
     def delete(self, at, name, *, wait=True):
-        self._write(at, Call(name, 0, 0, None, ABSENT), wait)
+        self._write(at, ClientCall(name, 0, 0, None, ABSENT), wait)
 
     def create(self, at, name, *, wait=True):
         self.replace(at, ABSENT, name, wait=wait)
 
     def replace(self, at, old, name, *, wait=True):
-        self._write(at, Call(name, 0, 0, old, name), wait)
+        self._write(at, ClientCall(name, 0, 0, old, name), wait)
 
     def delete_if(self, at, old, name):
-        self._write(at, Call(name, 0, 0, old, ABSENT), True)
+        self._write(at, ClientCall(name, 0, 0, old, ABSENT), True)
 
     def repeat(self, at, name):
         """Send a request again. The node that has the earlier try does not learn of that."""
@@ -207,7 +207,7 @@ class Stage:
             found = await self.node(at).coordinator.get("b", self.key, options=RequestOptions())
             shown = "".join(v.body.decode() or "empty" for v in found.record.siblings())
             self._statuses[name] = shown or 404
-            self._calls[name] = Call(name, begun, schedule.now, shown)
+            self._calls[name] = ClientCall(name, begun, schedule.now, shown)
 
         self.cluster.begin(read(schedule.now)).addErrback(lambda f: f.trap(DynamoError))
         self.cluster.pass_time(STEP_S)

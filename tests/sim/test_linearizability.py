@@ -9,19 +9,19 @@ from random import Random
 import attrs
 import pytest
 
-from dynamo.sim.oracle.linearizability import ABSENT, Call, find_contradiction
+from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 
 
 def put(name, begun, ended, answer="done"):
-    return Call(name, begun, ended, None, name, answer)
+    return ClientCall(name, begun, ended, None, name, answer)
 
 
 def swap(old, name, begun, ended, answer="done"):
-    return Call(name, begun, ended, old, name, answer)
+    return ClientCall(name, begun, ended, old, name, answer)
 
 
 def read(shown, begun, ended):
-    return Call(f"read {shown}", begun, ended, shown)
+    return ClientCall(f"read {shown}", begun, ended, shown)
 
 
 RIGHT = {
@@ -90,7 +90,7 @@ def history(rng, count, lost, length):
             state = leaves
             names.append(state)
         times = now - rng.uniform(0, length), now + rng.uniform(0, length)
-        calls.append(Call(str(now), *times, needs, leaves, "unknown" if is_lost else answer))
+        calls.append(ClientCall(str(now), *times, needs, leaves, "unknown" if is_lost else answer))
     return calls
 
 

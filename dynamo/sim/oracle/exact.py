@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import attrs
 
 from dynamo.sim.clients.races import EXACT
-from dynamo.sim.oracle.linearizability import ABSENT, Call, find_contradiction
+from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 from dynamo.sim.oracle.operations import name
 from dynamo.sim.oracle.quiescent import QuiescentChecks
 from dynamo.sim.world.history import History, Place, Write
@@ -84,16 +84,16 @@ class ExactChecks:
         self.rest.live.tally.broken(invariant, self.rest.live.now(), text)
 
 
-def calls_of(history: History, place: Place) -> Iterator[Call]:
+def calls_of(history: History, place: Place) -> Iterator[ClientCall]:
     """Yield all requests for a file that have had an effect or an answer, or may have."""
     for read in history.reads.get(place, ()):
         shown = min(read.shown, default=ABSENT)
         told = f"a read of {shown or 'no file'} through {read.entry}"
-        yield Call(told, read.begun, read.ended, shown)
+        yield ClientCall(told, read.begun, read.ended, shown)
     for write in history.at.get(place, ()):
         told = f"{write.id} with the answer {write.status}"
         leaves = ABSENT if write.deletes else write.id
-        call = Call(told, write.begun, write.ended, write.needs, leaves)
+        call = ClientCall(told, write.begun, write.ended, write.needs, leaves)
         if write.outcome == "acked":
             yield call
         elif write.possible:

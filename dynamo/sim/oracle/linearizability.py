@@ -23,7 +23,7 @@ STEPS_MAX = 200_000
 
 
 @attrs.frozen
-class Call:
+class ClientCall:
     """A request and its answer. A read is a call that needs what it has shown, and leaves it."""
 
     name: str
@@ -58,7 +58,7 @@ class Call:
 class Contradiction:
     """The point at which the longest order of the calls ends."""
 
-    call: Call
+    call: ClientCall
     """The call with the earliest answer that is not in this order."""
 
     state: str
@@ -77,7 +77,7 @@ class _Prefix:
     state: str
 
 
-def find_contradiction(calls: Iterable[Call], steps_max: int = STEPS_MAX) -> Contradiction | None:
+def find_contradiction(calls: Iterable[ClientCall], steps_max: int = STEPS_MAX) -> Contradiction | None:
     """Return None if some order explains the calls for a file that was absent at first."""
     search = _Search(list(calls))
     best = _Prefix(0, 0, ABSENT)
@@ -97,7 +97,7 @@ def find_contradiction(calls: Iterable[Call], steps_max: int = STEPS_MAX) -> Con
 class _Search:
     """The calls, and the prefixes of their orders that were found so far."""
 
-    def __init__(self, calls: list[Call]) -> None:
+    def __init__(self, calls: list[ClientCall]) -> None:
         self.answered = sorted((c for c in calls if c.answer != "unknown"), key=lambda c: c.ended)
         self._unknown = [c for c in calls if c.answer == "unknown" and not c.only_looks]
         self._unknown.sort(key=lambda call: call.begun)
