@@ -101,7 +101,8 @@ MUTANTS = (
             Edit(
                 "dynamo.coordinator.read_repair:ReadRepair.repair",
                 "merge = peer_messages.Merge(bucket_id, key, record, terms.keeps_latest)",
-                "stale = next(k for k in records if not k.has_same_versions(record))\n"
+                "stale = next(k for k in answers.records.values() "
+                "if not k.has_same_versions(record))\n"
                 "    stale = tuple(v for v in stale.versions if not v.stripped)\n"
                 "    stale = type(record)(record.context, stale)\n"
                 "    merge = peer_messages.Merge(bucket_id, key, stale, terms.keeps_latest)",

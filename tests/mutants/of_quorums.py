@@ -150,9 +150,9 @@ MUTANTS = (
         ("I14",),
         (
             Edit(
-                "dynamo.api.parameters:refuse_conditional_write",
-                "for name in _CONDITIONS:",
-                "for name in ():",
+                "dynamo.api.parameters:read_condition",
+                "return write_condition(given[0], given[1])",
+                "return None",
             ),
         ),
     ),

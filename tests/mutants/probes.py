@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -20,7 +21,6 @@ from dynamo.errors import (
     Corrupt,
     DynamoError,
     MissingChunks,
-    NotOffered,
 )
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.storage.disk.chunks import digest_of
@@ -210,11 +210,9 @@ def _() -> bool:
 def _() -> bool:
     from dynamo.api import parameters
 
-    try:
-        parameters.refuse_conditional_write({b"if-match": b'"x"'})
-    except NotOffered:
-        return True
-    return False
+    head = SimpleNamespace(fields={b"if-none-match": b"*"})
+    request = SimpleNamespace(head=head, header={b"if-none-match": "*"}.get)
+    return parameters.read_condition(request, "b", "k") is not None
 
 
 # Storage.

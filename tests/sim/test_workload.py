@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from dynamo.core.versions.names import check_bucket, check_key
+from dynamo.sim.clients import races
 from dynamo.sim.clients.operations import OPERATIONS
 from dynamo.sim.clients.workload import BUCKETS, CHURN, KINDS, around, draw, is_known
 from dynamo.sim.faults.faults import draw_around_flips
@@ -34,7 +35,8 @@ def test_operations_are_in_order_of_time_and_of_every_kind() -> None:
     assert operations[-1].at < 60
     assert 0.85 * 3000 < len(operations) < 1.15 * 3000
     assert len({o.number for o in operations}) == len(operations)
-    assert {o.kind for o in operations} == set(KINDS) == set(OPERATIONS)
+    assert {o.kind for o in operations} == set(KINDS)
+    assert {*KINDS, *races.WEIGHTS} == set(OPERATIONS)
     assert {o.entry for o in operations} == set(NAMES)
     assert {o.client for o in operations} == set(range(4))
     assert {o.bucket for o in operations} == {*BUCKETS, *CHURN}

@@ -77,7 +77,9 @@ class _Prefix:
     state: str
 
 
-def find_contradiction(calls: Iterable[ClientCall], steps_max: int = STEPS_MAX) -> Contradiction | None:
+def find_contradiction(
+    calls: Iterable[ClientCall], steps_max: int = STEPS_MAX
+) -> Contradiction | None:
     """Return None if some order explains the calls for a file that was absent at first."""
     search = _Search(list(calls))
     best = _Prefix(0, 0, ABSENT)
