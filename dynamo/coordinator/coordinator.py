@@ -482,10 +482,9 @@ class Coordinator:
         answers = await self.reader.read(bucket.bucket_id, raw, terms, True)
         are_equal, place = answers.are_equal, (bucket.bucket_id, raw)
         if terms.is_exact and not (are_equal and self.view.second_ring is None):
-            sent = await self.write_back.confirm(
-                place, answers.record, answers.records, terms, since
-            )
-            are_equal = are_equal or bool(sent)
+            record, copies = answers.record, answers.records
+            sent = await self.write_back.confirm(place, record, copies, terms, since)
+            are_equal = all(n in sent or c.has_same_versions(record) for n, c in copies.items())
         if not are_equal:
             self.repairer.repair(*place, answers, terms, since)
         return ReadResult(
