@@ -6,7 +6,7 @@ from random import Random
 
 from dynamo.sim.clients.races import EXACT, WEIGHTS, Races
 from dynamo.sim.run import run
-from dynamo.sim.world.plan import Plan, PlannedFault
+from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 from tests.mutants.patch import applied
 from tests.mutants.registry import MUTANTS
 
@@ -19,9 +19,8 @@ def races(seed, faults=(), *, links=True):
     return drawn
 
 
-def short_run():
-    operations = tuple(races(0).operations)
-    return run(Plan(seed=1, size=3, clients=4, seconds=11, operations=operations, faults=()))
+def short_run(operations):
+    return run(Plan(seed=1, size=3, clients=4, seconds=11, operations=tuple(operations), faults=()))
 
 
 def test_races_use_every_kind_of_request_in_every_kind_of_bucket():
@@ -40,14 +39,18 @@ def test_races_bring_faults_of_their_own_unless_only_links_may_fail():
 
 
 def test_clients_win_lose_and_give_up_and_one_order_explains_it():
-    outcome = short_run()
+    outcome = short_run(races(0).operations)
     assert [violation.text for violation in outcome.tally.violations] == []
     assert outcome.tally.exercised["I19"] > 100
     for told in ("create_if 200", "create_if 412", "replace_if 200", "replace_if timeout"):
         assert outcome.operations[told]
 
 
-def test_the_oracle_notices_writes_that_nobody_has_voted_on():
-    with applied(MUTANTS["stored-without-a-vote"]):
-        violations = short_run().tally.violations
+def test_the_oracle_notices_several_winners():
+    creates = [
+        Operation(number=n, at=0, client=n, kind="create_if", entry=name, bucket="exact", key="k")
+        for n, name in enumerate(NAMES, 1)
+    ]
+    with applied(MUTANTS["conditional-write-ignored"]):
+        violations = short_run(creates).tally.violations
     assert any("no order explains" in violation.text for violation in violations)
