@@ -132,7 +132,8 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
         operations += tuple(sleeps.numbered(asleep.operations, first))
     if has_races(seed):
         first = max(operation.number for operation in operations) + 1
-        races = Races(stage.dice("races"), names, stage.clients, first)
+        # The machines that are no founders are off for most of the run.
+        races = Races(stage.dice("races"), names + 3 * names[:founders], stage.clients, first)
         races.draw(drawn, seconds, links=stage.links)
         drawn += tuple(races.faults)
         operations += tuple(operation for operation in races.operations if operation.at < seconds)

@@ -62,7 +62,10 @@ FRESH_FILES = 3
 
 @attrs.define(eq=False)
 class Races:
-    """The races of a run on the nodes `names`. The operations are numbered from `first`."""
+    """The races of a run. A node gets more requests if it is in `names` more often.
+
+    The operations are numbered from `first`.
+    """
 
     rng: Random
     names: Sequence[str]
