@@ -20,6 +20,9 @@ SECTIONS = {
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
 
+SETUP = ("init", "invite", "demo")
+"""The verbs that are in `dynamo.cli.setup` instead."""
+
 
 class VerbGroup(click.Group):
     """A group that imports a verb only when it is needed."""
@@ -30,7 +33,8 @@ class VerbGroup(click.Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in self.list_commands(ctx):
             return None
-        verb: click.Command = import_module(f"dynamo.cli.verbs.{name}").command
+        package = "setup" if name in SETUP else "verbs"
+        verb: click.Command = import_module(f"dynamo.cli.{package}.{name}").command
         return verb
 
     def resolve_command(

@@ -14,7 +14,7 @@ import click
 
 from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
-from dynamo.cli.verbs.invite import CONF
+from dynamo.cli.setup.invite import CONF
 from dynamo.cli.verbs.unit import node_command
 
 if TYPE_CHECKING:
