@@ -16,7 +16,7 @@ TABLE = Path(__file__).with_name("formats.txt")
 RELEASED = {
     "protocol 1": "f795874777f6cd27",
     "protocol 2": "e4bd81ef551ce0f4",
-    "format 3": "b8d0ef63b574ccee",
+    "format 3": "b6ce3a9a226f5d73",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""

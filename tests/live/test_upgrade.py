@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,7 +16,7 @@ import pytest
 import pytest_twisted
 
 from tests.support.checked_load import CheckedLoad
-from tests.support.processes import ROOT, Answer, Cluster, Process
+from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
 from tests.support.releases import FIRST, RELEASES, unpack
 
 pytestmark = pytest.mark.live
@@ -201,9 +202,11 @@ def settings_of(secret: str | None = None) -> dict[str, Any]:
 
 
 @asynccontextmanager
-async def running(folder: Path, code: Path, secret: str | None = None) -> AsyncIterator[Upgrade]:
+async def running(
+    folder: Path, code: Path, secret: str | None = None, own: dict[str, Any] | None = None
+) -> AsyncIterator[Upgrade]:
     """Yield a cluster with files and under load. At the end, check all files and the logs."""
-    cluster = Cluster(folder, NAMES, settings_of(secret))
+    cluster = Cluster(folder, NAMES, settings_of(secret), own)
     for node in cluster.nodes.values():
         node.code = code
     upgrade = Upgrade(cluster)
@@ -266,6 +269,30 @@ async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("asked", ["n1", "n2"], ids=["new", "old"])
+@pytest_twisted.ensureDeferred
+async def test_a_dead_member_is_removed_beside_the_first_release(
+    tmp_path: Path, asked: str
+) -> None:
+    """That release does not say in its layouts which members were removed."""
+    cluster = Cluster(tmp_path, settings=settings_of())
+    cluster["n2"].code = cluster["n3"].code = unpack(FIRST, tmp_path)
+    try:
+        await cluster.start()
+        await cluster.steady()
+        assert (await cluster.ask("n1", "PUT", "/v1/buckets/one", b'{"n": 1}')).status == 201
+        cluster.nodes.pop("n3").kill()
+        for name in cluster.nodes:
+            await cluster.sees(name, "n3", "dead")
+        body = b'{"name": "n3", "force": true}'
+        assert (await cluster.ask(asked, "POST", "/v1/cluster/remove", body)).status == 202
+        await cluster.steady()
+        assert set(await cluster.members("n1")) == {"n1", "n2"}
+    finally:
+        await cluster.close()
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES)
 @pytest_twisted.ensureDeferred
 async def test_the_last_old_member_restarts_and_another_goes_back(
@@ -292,3 +319,71 @@ async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: s
         await upgrade.store("new")
         for name in NAMES:
             await upgrade.go_back(name, release, old)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES)
+@pytest_twisted.ensureDeferred
+async def test_conditional_writes_wait_for_the_last_upgrade_and_close_the_way_back(
+    tmp_path: Path, release: str
+) -> None:
+    old, path = unpack(release, tmp_path), "/v1/buckets/latest/objects/once"
+    async with running(tmp_path, old) as upgrade:
+        cluster, n4 = upgrade.cluster, upgrade.cluster["n4"]
+        for name in NAMES:
+            if name != "n1":
+                await upgrade.ask(501, "n1", "PUT", path, b"first", {"If-None-Match": "*"})
+            await upgrade.restart(name, ROOT)
+        await upgrade.ask(200, "n1", "PUT", path, b"first", {"If-None-Match": "*"})
+        upgrade.files[path] = b"first"
+        assert (await upgrade.ask(200, "n1", "GET", "/v1/cluster")).json()["oldest_protocol"] == 3
+
+        await upgrade.leave("n4")
+        rmtree(n4.data_dir)
+        n4.code = old
+        n4.start()
+
+        async def is_refused() -> bool:
+            told = await cluster.ask("n1", "GET", "/v1/problems")
+            return b"would damage data" in told.body
+
+        await until(is_refused, "n1 says why n4 cannot join")
+        await upgrade.load.more(60)
+        assert (await cluster.ask("n4", "GET", path)).status == 503
+        n4.kill()
+        await upgrade.start(n4, ROOT)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", [release for release in RELEASES if release != FIRST])
+@pytest_twisted.ensureDeferred
+async def test_versions_and_parts_of_s3_survive_an_upgrade(tmp_path: Path, release: str) -> None:
+    """Each upload begins before a node's upgrade, and ends after it."""
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
+    versions: dict[str, bytes] = {}
+
+    async with running(tmp_path, unpack(release, tmp_path), SECRET, own) as upgrade:
+
+        async def s3(node: str, method: str, path: str, body: bytes = b"") -> Answer:
+            url = f"http://127.0.0.1:{ports[node]}/kept{path}"
+            answer = await upgrade.cluster.client.ask(method, url, body or None)
+            assert answer.status == 200, (node, method, path, answer.body)
+            return answer
+
+        await s3("n1", "PUT", "")
+        keep = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+        await s3("n2", "PUT", "?versioning", keep)
+        for name in NAMES:
+            begun = (await s3(name, "POST", "/k?uploads")).body.decode()
+            upload = f"/k?uploadId={re.findall('<UploadId>(.*)</UploadId>', begun)[0]}"
+            body = random.Random(name).randbytes(1_500_000)
+            etag = (await s3("n4", "PUT", f"{upload}&partNumber=1", body)).headers["etag"]
+            await upgrade.restart(name, ROOT)
+            part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+            parts = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+            versions[(await s3(name, "POST", upload, parts)).headers["x-amz-version-id"]] = body
+            for node in NAMES:
+                assert (await s3(node, "GET", "/k")).body == body
+                for version, kept in versions.items():
+                    assert (await s3(node, "GET", f"/k?versionId={version}")).body == kept

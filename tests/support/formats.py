@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
+from dynamo.storage.disk.engine import TABLES
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
 
@@ -37,8 +38,8 @@ def encoded_structs() -> list[type[msgspec.Struct]]:
 
 
 def describe_formats() -> set[str]:
-    """Return a line for each first byte, each tag, each field, and each value of an enum."""
-    lines: set[str] = set()
+    """Return a line for each table, first byte, tag, field, and value of an enum."""
+    lines = {f"table {name}" for name in TABLES}
     for name, marks in MARKS.items():
         for constant, value in vars(import_module(name)).items():
             if constant in marks or constant.endswith("_FORMAT"):
