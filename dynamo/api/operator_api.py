@@ -119,6 +119,7 @@ class OperatorApi:
                 "members": [member_json(member, ring) for member in self.view.members()],
                 "change": change_json(self.view, self.changing, self.underway()),
                 "gossip": self._gossip(),
+                "oldest_protocol": self.view.protocol.oldest,
                 "access": self.access,
                 "warnings": self.warnings,
             }

@@ -523,6 +523,13 @@ class Membership:
     def copy_counts(self) -> frozenset[int]:
         return self._buckets.copy_counts(self.ring.copies) if self._buckets.states else frozenset()
 
+    def complete_layout(self, layout: Layout) -> Layout:
+        # The first release does not name removed members. It waits for no leaving one that is away.
+        if not self.protocol.has_first_release:
+            return layout
+        records = [self.record(name) for name in layout.names() if layout.leaves_by_itself(name)]
+        return layout.with_removed(r.name for r in records if r and r.liveness != Liveness.ALIVE)
+
     def founders(self) -> Sequence[RingMember]:
         return self.peers.founders(self.layouts.me)
 

@@ -77,6 +77,9 @@ class LayoutHost(TrackerHost, Protocol):
     def is_reached(self) -> bool:
         """Return True if a member has reached this node over TCP."""
 
+    def complete_layout(self, layout: Layout) -> Layout:
+        """Return a decided layout with what members of an older release have dropped of it."""
+
     def founders(self) -> Sequence[RingMember]:
         """Return the nodes that found a cluster together, or () if this node must not start
         that."""
@@ -257,7 +260,7 @@ class LayoutService:
         be on disk without this node ever using it.
         """
         done: Deferred[None] = Deferred()
-        Deferred.fromCoroutine(self._adopt(layout)).chainDeferred(done)
+        Deferred.fromCoroutine(self._adopt(self._host.complete_layout(layout))).chainDeferred(done)
         await done
 
     async def _adopt(self, layout: Layout) -> None:

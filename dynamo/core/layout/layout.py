@@ -150,6 +150,10 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
             return self._go_on_alone(removed, wanted)
         return self._successor(members=self.members, second=wanted, coming=True, removed=gone)
 
+    def with_removed(self, names: Iterable[str]) -> Layout:
+        """Return the same version of the layout, in which these members count as removed."""
+        return msgspec.structs.replace(self, removed=tuple(sorted({*self.removed, *names})))
+
     def renew(self) -> Layout:
         """Return the same ring under a new version.
 
