@@ -10,8 +10,8 @@ asked as well.
 
 `ChunkSender` holds one chunk in memory and gives it to the client in pieces. While a slow client
 takes a piece, the chunk is *lent*. If other requests need the memory, the chunk is dropped, and
-fetched again for the next piece. So a client that stops reading costs the memory of a piece, not
-of a whole chunk.
+fetched again for the next piece. `PauseWatch` also drops it if many clients pause. So a client that
+stops reading costs the memory of a piece, not of a whole chunk.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.memory_budget import MemoryBudget, MemoryLease
+from dynamo.coordinator.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
 from dynamo.coordinator.node_inquiry import NodeInquiry
 from dynamo.errors import MissingChunks
 from dynamo.interfaces import Replica
@@ -180,6 +180,11 @@ class ChunkSender:
         self._budget.lend(self._make_room)
         return piece
 
+    def drop(self) -> bool:
+        """Drop the chunk if that is safe. Return False if it is not, or not yet."""
+        self._make_room()
+        return self._room is None
+
     def _make_room(self) -> None:
         """Drop the chunk, because others need the memory.
 
@@ -206,3 +211,34 @@ class ChunkSender:
         room, self._room = self._room, None
         if room is not None:
             room.free()
+
+
+class PauseWatch:
+    """Drops the chunks of one download while its client does not read.
+
+    After each pause it waits four times as long. So a client that is only slow does not have each
+    chunk fetched again and again.
+    """
+
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budget = budget
+        self._patience_s = PAUSE_S
+        self._chunks: tuple[ChunkSender | None, ...] = ()
+
+    def begin(self, piece: bytes, *chunks: ChunkSender | None) -> bytes:
+        """Begin to wait until the client has taken a piece, and return the piece."""
+        self._chunks = chunks
+        self._budget.watch(self._paused, self._patience_s)
+        return piece
+
+    def end(self) -> None:
+        """Stop waiting, because the client wants more, or has gone."""
+        self._budget.unwatch(self._paused)
+
+    def _paused(self) -> bool:
+        kept = [chunk for chunk in self._chunks if chunk is not None and not chunk.drop()]
+        if kept:
+            self._budget.watch(self._paused)
+        else:
+            self._patience_s *= 4
+        return not kept

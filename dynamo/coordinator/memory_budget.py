@@ -12,6 +12,9 @@ is accounted for in two ways:
 While streams wait, the budget takes back chunks that were *lent* because their client is slow. It
 also asks its owner to disconnect clients that stall. A stream that has waited for `patience_s`
 seconds fails with `Overloaded`, which tells the client to try again.
+
+If many streams wait for their clients, those whose clients pause give their memory back before it
+runs short (`watch`).
 """
 
 from __future__ import annotations
@@ -43,6 +46,13 @@ HARSH_S = 1.0
 """Seconds of waiting after which slow clients are disconnected too, not only stalled ones."""
 
 
+PAUSE_S = 0.5
+"""Seconds without progress after which a client counts as pausing."""
+
+WATCHED_MIN = 4
+"""Streams that keep their memory while their clients pause. Only with more it is worth the work."""
+
+
 class MemoryLease:
     """A number of bytes taken from a budget. Calling `free` again has no effect."""
 
@@ -68,6 +78,8 @@ class MemoryBudget:
         self.limit = limit
         self.used = 0
         self.refused = 0
+        self.after_pauses: Callable[[], object] = lambda: None
+        """Called a moment after streams have given memory back because their clients pause."""
         self._for_streams = int(limit * STREAMS_PART)
         self._clock = clock
         self._patience_s = patience_s
@@ -78,6 +90,9 @@ class MemoryBudget:
         self._freeing: IDelayedCall | None = None
         self._relievers: list[Callable[[int, bool], None]] = []
         self._lent: dict[Callable[[], None], float] = {}
+        self._watched: dict[Callable[[], bool], float] = {}
+        """The callbacks of `watch`, and the time at which each is due."""
+        self._looking: IDelayedCall | None = None
         self._freeing_since = 0.0
         self._last_first = False
 
@@ -119,6 +134,31 @@ class MemoryBudget:
     def recall(self, drop: Callable[[], None]) -> None:
         """Stop lending. If `drop` was called already, this has no effect."""
         self._lent.pop(drop, None)
+
+    def watch(self, paused: Callable[[], bool], seconds: float = PAUSE_S) -> None:
+        """Call `paused` once if a stream waits so long for its client, and many others wait too.
+
+        It returns True if it gives memory back.
+        """
+        self._watched[paused] = self._clock.seconds() + seconds
+        if self._looking is None and len(self._watched) > WATCHED_MIN:
+            self._looking = self._clock.callLater(PAUSE_S, self._look_for_pauses)
+
+    def unwatch(self, paused: Callable[[], bool]) -> None:
+        """End a `watch`, because the client has gone on."""
+        self._watched.pop(paused, None)
+
+    def _look_for_pauses(self) -> None:
+        now, is_freed = self._clock.seconds(), False
+        for paused in list(self._watched):
+            if self._watched.get(paused, now + 1) <= now:
+                del self._watched[paused]
+                is_freed |= paused()
+        if is_freed:
+            self._clock.callLater(PAUSE_S / 2, self.after_pauses)
+        self._looking = None
+        if len(self._watched) > WATCHED_MIN:
+            self._looking = self._clock.callLater(PAUSE_S, self._look_for_pauses)
 
     def try_take(self, size: int) -> MemoryLease | None:
         """Take memory for a stream. Return None if there is none, or if other streams wait for

@@ -32,6 +32,7 @@ from dynamo.coordinator.downloads import (
     ChunkSender,
     ChunkSource,
     Keep,
+    PauseWatch,
 )
 from dynamo.coordinator.memory_budget import MemoryBudget, MemoryLease
 from dynamo.coordinator.requests import Attempt, Upload
@@ -194,6 +195,7 @@ class BodyTransfer:
                 digest = blake3(piece).digest()
                 chunks.append(digest)
                 spread.send(digest, piece, self.budget.hold(len(piece)))
+                del piece  # The client may take long for the next one.
                 await spread.wait_for_room(self.timeout)
                 piece = await upload.body.read(CHUNK_BYTES)
             digests.finish()
@@ -319,7 +321,7 @@ class BodyTransfer:
         spans = version.spans(start, stop)
         needed = tuple(version.chunks[number] for number, _, _ in spans)
         lease = ChunkLease(self.rng.randbytes(12).hex(), needed, keepers, self.clock)
-        source = self._source(holders)
+        source, pause = self._source(holders), PauseWatch(self.budget)
         chunk: ChunkSender | None = None
         ahead: ChunkSender | None = None
         if len(needed) == 1 and keepers:
@@ -339,9 +341,12 @@ class BodyTransfer:
                     ahead = self._outgoing(version, spans[done][0], source)
                     ahead.fetch_ahead()
                 for at in range(low, high, PIECE_BYTES):
-                    yield await chunk.read(at, min(at + PIECE_BYTES, high))
+                    end = min(at + PIECE_BYTES, high)
+                    yield pause.begin(await chunk.read(at, end), chunk, ahead)
+                    pause.end()
                 chunk.release_memory()
         finally:
+            pause.end()
             lease.release()
             for left in (chunk, ahead):
                 if left is not None:

@@ -7,6 +7,7 @@ whose memory is full of each other's chunks can still free it.
 
 from __future__ import annotations
 
+import ctypes
 import resource
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -19,6 +20,7 @@ from dynamo.api.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.api.server.connections import Connections
 from dynamo.api.server.errors import answer_error
 from dynamo.api.server.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
+from dynamo.api.server.spool import Spool
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.config.schema import LimitsConfig
 from dynamo.coordinator.memory_budget import MemoryBudget
@@ -52,10 +54,18 @@ def raise_open_files() -> int:
     return OPEN_FILES if soft == resource.RLIM_INFINITY else soft
 
 
+def return_free_memory() -> None:
+    """Give the memory that this process has freed back to the system. glibc would keep it."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(0)
+
+
 class SharedLimits:
     """The budgets of one node. `open_files` is the number of files that its process may open.
 
-    `audit` is called with each answered request of a client.
+    `audit` is called with each answered request of a client. `spool` is None on a node without a
+    disk of its own, as in the simulator.
     """
 
     def __init__(
@@ -66,9 +76,10 @@ class SharedLimits:
         wall_clock: Callable[[], float],
         open_files: int = OPEN_FILES,
         audit: Audit | None = None,
+        spool: Spool | None = None,
     ) -> None:
         self._limits = limits
-        self._audit = audit
+        self._audit, self._spool = audit, spool
         self._reactor = reactor
         self._pauses = pauses
         self._wall_clock = wall_clock
@@ -77,6 +88,8 @@ class SharedLimits:
         self.clients = MemoryBudget(
             reactor, limits.memory_bytes - for_peers, limits.request_timeout
         )
+        if spool is not None:
+            self.clients.after_pauses = return_free_memory
         self.peers = MemoryBudget(reactor, for_peers, limits.request_timeout)
         self._connections = {
             "api": Connections(reactor, min(limits.connections, open_files - kept)),
@@ -132,6 +145,7 @@ class SharedLimits:
             check_access=check_access,
             describe_error=describe_error,
             budget=budget,
+            spool=None if port == "cluster" else self._spool,
             connections=self._connections[port],
             pauses=self._pauses,
             for_peers=port == "cluster",

@@ -11,11 +11,13 @@ from typing import Any
 from urllib.parse import urlencode
 
 import pytest
+from twisted.internet.protocol import ClientFactory
+from twisted.internet.testing import AccumulatingProtocol
 
 from dynamo.core.access.signature_v2 import sign_old
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.http import multipart
-from tests.support.s3 import BUCKET, WITH_KEYS, Answer, S3Cluster
+from tests.support.s3 import BUCKET, WITH_KEYS, Answer, S3Cluster, request_of
 
 _TAGGING = b"<Tagging><TagSet/></Tagging>"
 
@@ -156,6 +158,27 @@ def test_write_in_an_acl_spares_the_files_of_others(users: Users, owner: str, us
         )
         assert is_kept == (user not in (owner, "main")), (way, answer)
         assert (b"belongs to somebody else" in answer.body) == is_kept, (way, answer)
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_a_slow_upload_does_not_replace_what_another_stored_meanwhile(
+    users: Users, is_taken: bool
+) -> None:
+    path = users.make_bucket(x_amz_acl="public-read-write") + "/k"
+    cluster, request = users.s3.cluster, request_of("PUT", path, b"x" * 100_000)
+    client = AccumulatingProtocol()
+    factory = ClientFactory.forProtocol(lambda: client)
+    factory.protocolConnectionMade = None
+    users.s3.reactor.connectTCP(cluster.nodes["n1"].machine.ip, S3_PORT, factory)
+    cluster.until(lambda: bool(client.made), "the client is connected", 1)
+    client.transport.write(request[:-1])
+    cluster.pass_time(1)
+    if is_taken:
+        users.ask("main", "PUT", path, b"old")
+    client.transport.write(request[-1:])
+    cluster.pass_time(1)
+    assert client.data.startswith(b"HTTP/1.1 403" if is_taken else b"HTTP/1.1 200")
+    assert len(users.ask("main", "GET", path).body) == (3 if is_taken else 100_000)
 
 
 def test_an_upload_in_parts_does_not_replace_what_another_stored_meanwhile(users: Users) -> None:

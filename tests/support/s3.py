@@ -79,7 +79,8 @@ class S3Cluster:
 
     def __init__(self, size: int = 3, *, client_ip: str = LOOPBACK, **settings: Any) -> None:
         self.cluster = GossipCluster(serves=True)
-        self._http = HttpClient(Reactor(self.cluster.network.machine("client", client_ip)))
+        self.reactor = Reactor(self.cluster.network.machine("client", client_ip))
+        self._http = HttpClient(self.reactor)
         self.cluster.form(*(f"n{number}" for number in range(1, size + 1)), **settings)
 
     def ask(

@@ -13,6 +13,7 @@ from dynamo.api.access.key_limits import admit
 from dynamo.api.access.route_rights import FOR_BROWSERS, Need, need_of
 from dynamo.api.server.access import RequestAccess, StoredRights, stored_rights
 from dynamo.api.server.request import Request
+from dynamo.api.server.request_body import StreamingBody
 from dynamo.api.server.site import AccessCheck
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import RequestOptions
@@ -28,6 +29,9 @@ from dynamo.interfaces import ClusterView
 from dynamo.storage.state.node_state import BucketTable
 
 AN_ACCESS_KEY = "an access key"
+
+LOOK_AGAIN_S = 0.2
+"""Seconds after which a slow upload looks again if its key has the file of somebody else."""
 
 _WORDS: dict[str, str] = {
     "see": "see this bucket",
@@ -260,10 +264,23 @@ class LimitedAccess(RequestAccess):
         return is_guest_writer(self._gate.table, known, self._client.key_id, key)
 
     async def look_at_file(self, bucket: str, key: str) -> None:
-        if self.is_guest_writer(bucket, key):
-            versions = await self._gate.find_file(bucket, key)
-            if all(map(self._is_own, versions)):
-                self._free_keys |= {(bucket, key)}
+        if not self.is_guest_writer(bucket, key):
+            return
+        clock, body = self._gate.credentials.wall_clock, self._request.body
+        due = clock() + LOOK_AGAIN_S
+
+        async def look_again() -> None:
+            if clock() >= due:
+                await self.look_at_file(bucket, key)
+                self.confirm()
+
+        if isinstance(body, StreamingBody):
+            body.after_wait = look_again
+        versions = await self._gate.find_file(bucket, key)
+        if all(map(self._is_own, versions)):
+            self._free_keys |= {(bucket, key)}
+        else:
+            self._free_keys -= {(bucket, key)}
 
     def _is_own(self, version: Version) -> bool:
         rights = stored_rights(version)

@@ -73,7 +73,8 @@ class FramedBody:
                 await self._next_frame()
                 continue
             if not self._held:
-                self._held = await self._source.read(min(_BLOCK, self._left + LINE_BYTES_MAX))
+                wanted = min(max(size, _BLOCK), self._left + LINE_BYTES_MAX)
+                self._held = await self._source.read(wanted)
                 if not self._held:
                     raise _incomplete()
             piece = self._held[: min(size, self._left)]

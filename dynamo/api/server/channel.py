@@ -38,7 +38,6 @@ from dynamo.api.server.request_body import UNREAD_MAX, BufferedBody, StreamingBo
 from dynamo.api.server.request_channel import BODY, CLOSED, DRAIN, HEAD, WAIT, RequestChannel
 from dynamo.api.server.request_head import RequestHead
 from dynamo.api.server.response_channel import TRANSFER_BYTES
-from dynamo.coordinator.memory_budget import MemoryLease
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
 
 if TYPE_CHECKING:
@@ -238,9 +237,6 @@ class Channel(RequestChannel):
             self._uninvited = False
             self.send(b"HTTP/1.1 100 Continue\r\n\r\n")
 
-    async def make_room(self, size: int) -> MemoryLease:
-        return await self.site.budget.take(size)
-
     def widen(self, wide: bool) -> None:
         crumbs = self._framing is not None and self._framing.in_crumbs
         self.read_at_once(TRANSFER_BYTES if wide and not crumbs else self.read_bytes)
@@ -287,7 +283,7 @@ class Channel(RequestChannel):
         if length is not None and length > limit:
             request.answer_error(TooLarge("body", limit))
         elif streamed:
-            request.body = StreamingBody(length, self)
+            request.body = StreamingBody(length, self, self.site.budget, self.site.spool)
         else:
             self._collected = []
             self.read_at_once(COLLECT_MAX)

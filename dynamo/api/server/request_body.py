@@ -4,17 +4,20 @@
 - `StreamingBody` is a large body that arrives while the handler reads it. The client is paused if
   it sends much more than the handler has asked for.
 
-Neither writes anything to disk.
+Only if many clients pause in the middle of large bodies, their bytes wait on the disk
+(`dynamo.api.server.spool`).
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.memory_budget import MemoryLease
+from dynamo.api.server.spool import SLOT_BYTES, Slot, Spool
+from dynamo.coordinator.memory_budget import MemoryBudget, MemoryLease
 from dynamo.coordinator.requests import ByteSource
 from dynamo.errors import BadRequest, TooLarge
 
@@ -35,12 +38,6 @@ class Sender(Protocol):
 
     def invite_sender(self) -> None:
         """Tell a client that waits for "100 Continue" to send the body."""
-
-    async def make_room(self, size: int) -> MemoryLease:
-        """Wait until the memory budget has room for `size` bytes.
-
-        Raise `Overloaded` if that takes too long.
-        """
 
     def widen(self, wide: bool) -> None:
         """Read large pieces from the client if `wide`, else small ones."""
@@ -67,10 +64,16 @@ class BufferedBody:
 class StreamingBody:
     """A body that is still arriving. Only one `read` may wait at a time."""
 
-    def __init__(self, length: int | None, sender: Sender, unread_max: int = UNREAD_MAX) -> None:
+    after_wait: Callable[[], Awaitable[None]] | None = None
+    """Checks that the request may go on, each time that it has waited for its client."""
+
+    def __init__(
+        self, length: int | None, sender: Sender, budget: MemoryBudget, spool: Spool | None
+    ) -> None:
         self.length = length
-        self._sender = sender
-        self._unread_max = unread_max
+        self._sender, self._budget, self._spool = sender, budget, spool
+        self._seen = 0
+        """Bytes that were here when this body last looked if its client pauses."""
         self._pieces: deque[bytes] = deque()
         self._held = 0
         self._ended = False
@@ -90,10 +93,12 @@ class StreamingBody:
                 await self._arrive_in_room(size)
             else:
                 await self._arrive(size)
+            if self.after_wait is not None:
+                await self.after_wait()
         if self._error is not None:
             raise self._error
         data = self._take(size)
-        if self._held <= self._unread_max // 2:
+        if self._held <= UNREAD_MAX // 2:
             self._resume()
         return data
 
@@ -109,17 +114,63 @@ class StreamingBody:
 
     async def make_room(self, size: int) -> MemoryLease:
         """Wait until the memory budget has room for `size` bytes of this body."""
-        return await self._sender.make_room(min(size, self.length or size))
+        return await self._budget.take(min(size, self.length or size))
 
     async def _arrive_in_room(self, size: int) -> None:
-        """Take room in the memory budget, and wait for `size` bytes. Then free the room again."""
+        """Take room in the memory budget, and wait for `size` bytes. Then free the room again.
+
+        While the client pauses, the bytes wait in the spool, and need no room.
+        """
+        spool = self._spool if size <= SLOT_BYTES else None
         room = await self.make_room(size)
+        try:
+            while not await self._arrive_widely(size, may_pause=spool is not None):
+                assert spool is not None
+                slot = await self._put_aside(spool)
+                if slot is None:
+                    spool = None
+                    continue
+                try:
+                    room.free()
+                    await self._arrive(UNREAD_MAX)
+                    if self._error is None:
+                        room = await self.make_room(size)
+                        self._pieces.appendleft(await spool.read(slot))
+                        self._held += slot.size
+                finally:
+                    spool.free(slot)
+        finally:
+            room.free()
+
+    async def _arrive_widely(self, size: int, *, may_pause: bool) -> bool:
+        """Wait like `_arrive`, and read large pieces. Return False if the client pauses instead."""
         self._sender.widen(True)
+        if may_pause:
+            self._watch()
         try:
             await self._arrive(size)
         finally:
+            self._budget.unwatch(self._look_for_pause)
             self._sender.widen(False)
-            room.free()
+        return self._held >= size or self._ended or self._error is not None
+
+    def _watch(self) -> None:
+        self._seen = self._held
+        self._budget.watch(self._look_for_pause)
+
+    def _look_for_pause(self) -> bool:
+        if self._held != self._seen:
+            self._watch()
+            return False
+        self._wake()
+        return True
+
+    async def _put_aside(self, spool: Spool) -> Slot | None:
+        """Move the bytes that are here into the spool. Return None if they stay."""
+        slot = await spool.put(list(self._pieces))
+        if slot is not None:
+            self._take(slot.size)
+        return slot
 
     async def _arrive(self, size: int) -> None:
         """Wait until `size` bytes or the end of the body have arrived."""
@@ -140,7 +191,7 @@ class StreamingBody:
         self._held += len(data)
         if self._waiter is not None and self._held >= self._wanted:
             self._wake()
-        if self._held > max(self._unread_max, self._wanted) and not self._paused:
+        if self._held > max(UNREAD_MAX, self._wanted) and not self._paused:
             self._paused = True
             self._sender.pause_sender()
 

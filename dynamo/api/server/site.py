@@ -33,6 +33,7 @@ from dynamo.api.server.errors import Answer, MethodNotAllowed, NoSuchRoute, NotF
 from dynamo.api.server.request import NO_BODY, Request
 from dynamo.api.server.request_head import SAFE_METHODS
 from dynamo.api.server.router import FastRoutes
+from dynamo.api.server.spool import Spool
 from dynamo.api.server.turns import Turns
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.coordinator.memory_budget import MemoryBudget
@@ -231,6 +232,7 @@ class Site(WebSite):
         foreground: Waited | None,
         audit: Audit | None,
         budget: MemoryBudget,
+        spool: Spool | None,
         connections: Connections,
         pauses: PauseDetector,
         guard: Guard,
@@ -239,7 +241,7 @@ class Site(WebSite):
     ) -> None:
         super().__init__(router, reactor=reactor, timeout=idle)
         self.for_peers = for_peers
-        self.budget = budget
+        self.budget, self.spool = budget, spool
         self.connections = connections
         self.turns = Turns(reactor)
         budget.add_reliever(connections.relieve)
@@ -359,6 +361,7 @@ def site(
     foreground: Waited | None = None,
     audit: Audit | None = None,
     budget: MemoryBudget | None = None,
+    spool: Spool | None = None,
     connections: Connections | None = None,
     pauses: PauseDetector | None = None,
     guard: Guard = everybody,
@@ -378,6 +381,7 @@ def site(
       was sent early.
     - `observe` and `foreground` are called with response times.
     - `budget` limits the memory that all connections hold together.
+    - `spool` takes the bytes of uploads whose clients pause. Without it they stay in memory.
     - `connections` limits the number of connections.
     - `pauses` tells how old a request can be. Without it, every request counts as fresh.
     - `guard` raises an error for requests that must not be served.
@@ -400,6 +404,7 @@ def site(
         foreground=foreground,
         audit=audit,
         budget=budget or MemoryBudget(reactor),
+        spool=spool,
         connections=connections or Connections(reactor),
         pauses=pauses or PauseDetector(reactor),
         guard=guard,
