@@ -17,9 +17,7 @@ from dynamo.api.s3 import (
     attributes,
     buckets,
     deletion,
-    encryption_rule,
     listing,
-    missing_features,
     objects,
 )
 from dynamo.api.s3.call import S3Call, read_call
@@ -29,6 +27,7 @@ from dynamo.api.s3.retention import lifecycle, object_lock, tagging, versioning
 from dynamo.api.s3.rights import acls, cors, forms, policies
 from dynamo.api.s3.rights.action_names import action_name
 from dynamo.api.s3.rights.owners import require_owner
+from dynamo.api.s3.settings import encryption_rule, missing_features
 from dynamo.api.s3.slow_answers import answer_in_time
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.xml import answer_error

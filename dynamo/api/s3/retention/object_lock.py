@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 
 from dynamo.api.object_response import timestamp
 from dynamo.api.s3.call import S3Call
-from dynamo.api.s3.configuration import change_configuration, read_configuration
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.rights.stored import change_stored, find_allowed
+from dynamo.api.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.api.s3.store import S3Store, version_headers
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.s3.xml import child_text, element, parse, refuse_others, require_only, xml_answer

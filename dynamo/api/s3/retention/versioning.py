@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dynamo.api.object_response import timestamp
 from dynamo.api.s3.call import S3Call, check_version_id
-from dynamo.api.s3.configuration import change_configuration
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.listing import (
     KEYS_MAX,
@@ -15,6 +14,7 @@ from dynamo.api.s3.listing import (
     name_encoder,
 )
 from dynamo.api.s3.rights.owners import owners_in
+from dynamo.api.s3.settings.configuration import change_configuration
 from dynamo.api.s3.store import READS, S3Store, etag_of
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.s3.xml import child_text, element, parse, xml_answer

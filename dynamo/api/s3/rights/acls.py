@@ -6,7 +6,6 @@ The ACL of an object is stored with each version, unless the bucket's owner alon
 from __future__ import annotations
 
 from dynamo.api.s3.call import S3Call
-from dynamo.api.s3.configuration import change_configuration
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.rights.acl_format import (
     CANNED,
@@ -17,6 +16,7 @@ from dynamo.api.s3.rights.acl_format import (
 )
 from dynamo.api.s3.rights.policies import check_ownership, refuse_grants
 from dynamo.api.s3.rights.stored import change_stored, find_allowed
+from dynamo.api.s3.settings.configuration import change_configuration
 from dynamo.api.s3.store import S3Store, version_headers
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.server.access import StoredRights, stored_rights

@@ -7,8 +7,8 @@ from typing import get_args
 import msgspec
 
 from dynamo.api.s3.call import S3Call
-from dynamo.api.s3.configuration import change_configuration, read_configuration
 from dynamo.api.s3.errors import S3Error
+from dynamo.api.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.s3.xml import child_text, element, parse, xml_answer

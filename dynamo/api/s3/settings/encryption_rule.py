@@ -5,8 +5,8 @@ from __future__ import annotations
 from xml.etree import ElementTree
 
 from dynamo.api.s3.call import S3Call
-from dynamo.api.s3.configuration import change_configuration, read_configuration
 from dynamo.api.s3.errors import S3Error
+from dynamo.api.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.s3.xml import child_text, element, parse, refuse_others, xml_answer

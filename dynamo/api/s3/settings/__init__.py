@@ -1,0 +1,1 @@
+"""Settings of buckets: how they are stored, and those that belong to no other folder."""
