@@ -23,6 +23,7 @@ from dynamo.api.node_metrics import readings
 from dynamo.api.peer_api import PeerApi
 from dynamo.api.server.optional_tls import OptionalTls
 from dynamo.api.server.site import Site
+from dynamo.api.server.spool import Spool
 from dynamo.cluster.agreed_clock import AgreedClock
 from dynamo.cluster.duplicate_node import DuplicateNodeCheck
 from dynamo.cluster.layout.ring_changes import RingChanges
@@ -138,8 +139,9 @@ class Node(Service):
         self._random_bytes = random_bytes
         audit = build_audit(config, wall_clock)
         self._pauses = PauseDetector(reactor)
+        spool = None if open_disk else Spool(config.node.data_dir, aside, random_bytes)
         self._sharing = SharedLimits(
-            config.limits, reactor, self._pauses, wall_clock, open_files, audit
+            config.limits, reactor, self._pauses, wall_clock, open_files, audit, spool
         )
         self._aside = aside
         self._reactor = reactor
