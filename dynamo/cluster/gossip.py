@@ -147,8 +147,13 @@ class GossipProtocol(DatagramProtocol):
 
         It cannot refute a suspicion then, so the others may hold it dead.
         """
+        return self._persisting_since is not None and self.mute_s > MUTE_S
+
+    @property
+    def mute_s(self) -> float:
+        """The seconds for which datagrams have waited for the disk."""
         since = self._persisting_since
-        return since is not None and self._clock.seconds() - since > MUTE_S
+        return 0.0 if since is None else self._clock.seconds() - since
 
     @property
     def health_score(self) -> int:

@@ -63,6 +63,11 @@ class TcpFallback:
             body = await replica.exchange_state(encode_state(state), self.timeout)
         except PeerBroke as error:
             self.refusal = f"The member at {effect.address} {error.detail}."
+            if not effect.name and not error.detail.startswith("belongs"):
+                self.refusal = (
+                    f"The seed {effect.address} may be a port for clients: a seed must be the "
+                    f"listen.cluster of a member. If it is, that member {error.detail}."
+                )
             raise
         self.refusal = ""
         try:

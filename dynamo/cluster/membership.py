@@ -29,6 +29,7 @@ from dynamo.cluster.actor_allocation import ActorAllocator
 from dynamo.cluster.gossip import GossipProtocol, MemberEvent, log_notice
 from dynamo.cluster.gossip_transport import TcpFallback
 from dynamo.cluster.layout.service import LayoutService
+from dynamo.cluster.layout.trackers import FOLLOW_S
 from dynamo.cluster.own_standing import REFRESH_S, OwnStanding
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.cluster.peers import SOON_S, PeerState, PeerTable, member_status
@@ -90,8 +91,8 @@ class Membership:
     of this data directory. `tell(happening)` tells people that a member went away or came back.
     """
 
-    disk_trouble = ""
-    """The reason why this node's disk cannot store, or "" if it can. The self-check sets it."""
+    is_disk_failing = False
+    """True if this node's disk is full or fails. The self-check sets it."""
 
     _is_reached = False
     """True once a question has arrived at this node's TCP port."""
@@ -161,7 +162,7 @@ class Membership:
             changed=self._update_readiness,
             settled=self._tell_watchers,
             learn=self.layouts.learn,
-            complain=self.gossip.complain,
+            complain=self._complain,
             learnt=lambda name: self.own.learnt(name, self.layout),
         )
         peers.use_layout(self.layout)
@@ -437,6 +438,11 @@ class Membership:
             )
             return self._remote(name, NOWHERE)
 
+    def _complain(self, name: str) -> None:
+        """Tell a member that its port does not answer, unless the fault is likely to be here."""
+        if not self.own.is_shut_in or len(self.peers.by_name) == 1:
+            self.gossip.complain(name)
+
     def _after_exchange(self, remote: State) -> State:
         """Use a full exchange to look for bucket states that this node missed."""
         known = self.peers.by_name.get(remote.origin.name)
@@ -503,7 +509,8 @@ class Membership:
             return "" if known is None else known.hindrance
         if self.own.is_shut_in:
             return "its TCP connections to most other members fail"
-        return self.disk_trouble
+        is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S
+        return "its disk is full or fails" if is_stuck else ""
 
     def ask_again(self, name: str) -> None:
         if self.peers.standing(name) is Standing.READY:

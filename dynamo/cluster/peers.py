@@ -204,7 +204,9 @@ class PeerTable:
         if member.liveness is Liveness.SUSPECT:
             self._apply(known, Sign.FAILED)
         self._note_hints(known)
-        if known.standing is not Standing.READY or known.lacks_actor:
+        # A suspect that was greeted is asked again when it has refuted.
+        is_cleared = known.standing is Standing.DOUBTED and member.liveness is Liveness.ALIVE
+        if is_cleared or not known.standing.is_greeted or known.lacks_actor:
             self.handshake(known)
         return known
 
@@ -501,9 +503,7 @@ class PeerTable:
                 await send_buckets(known.replica, self._buckets)
             known.info, known.silent, known.failure = hello, False, ""
             self._revise(known)
-            if known.appeared != appeared:
-                again = 0.0  # The member came back during the handshake: repeat it.
-            else:
+            if known.appeared == appeared:
                 before = known.standing
                 again = self._greeted(known, hello, is_stored=is_stored)
         except DynamoError as error:
@@ -517,11 +517,12 @@ class PeerTable:
             known.asking = None
             # If this node was away meanwhile, the member may have stored hints after its answer.
             known.asked = known.missed == missed
-            # At a new address the member has to be asked anew, by another conversation.
+            # If the member came back during the handshake, that is repeated too.
             is_current = known.asked and known.appeared == appeared
+            # At a new address the member has to be asked anew, by another conversation.
             if self.by_name.get(name) is known and (is_current or not known.standing.is_asked):
                 self.unmet.discard(name)
-            again = again if known.asked or not known.is_running else 0.0
+            again = again if is_current or not known.is_running else 0.0
             self._note_hints(known)
         self._changed(known)
         if known.standing is not before and (
@@ -538,8 +539,10 @@ class PeerTable:
         try:
             hello = await known.replica.hello(self._timeout, asker=self._me)
         except PeerUnreachable:
-            if known.appeared == appeared and known.is_running:
-                self._note_silence(known)
+            if known.appeared != appeared:
+                known.doubted_until = 0.0  # The question is from before its return.
+            elif known.is_running:
+                self._note_silence(known, began)
             raise
         known.told_time, known.failing_since = (began, self._clock.seconds()), None
         self._apply(known, Sign.ANSWERED)
@@ -548,11 +551,11 @@ class PeerTable:
             raise PeerBroke(known.member.name, known.problem)
         return hello
 
-    def _note_silence(self, known: PeerState) -> None:
+    def _note_silence(self, known: PeerState, asked_at: float) -> None:
         """Note that a member did not answer the question of a handshake."""
         now = self._clock.seconds()
         if known.failing_since is None:
-            known.failing_since = now
+            known.failing_since = asked_at
         self._apply(known, Sign.FAILED)
         if known.member.liveness is not Liveness.ALIVE:
             return  # The process may be gone, which is for gossip to decide.

@@ -33,7 +33,7 @@ from dynamo.core.problems.snapshot import (
     Problem,
     Snapshot,
 )
-from dynamo.core.swim.standing import Standing
+from dynamo.core.swim.member import Liveness
 from dynamo.interfaces import RingChangeStatus
 from dynamo.log import write_error
 from dynamo.node.background_tasks import BackgroundTasks
@@ -53,6 +53,9 @@ WAITS_S = 60.0
 
 UNREACHED_S = 2.5
 """Seconds for which a member must have complained about this node's port before it is reported."""
+
+UDP_BLOCKED_S = 10.0
+"""Seconds for which a member must have answered over TCP alone before that is reported."""
 
 DAY_S = 86400.0
 
@@ -187,8 +190,7 @@ class SelfCheck:
             self.disk.check().addCallback(self._disk_answered)
         problems = {(problem.code, problem.about): problem for problem, _ in self.problems()}
         disk = Snapshot(name=self.view.name, disk=self._disk_state())
-        is_failing = any(problem.stops for problem in disk_problems(disk))
-        self.view.disk_trouble = "its disk is full or fails" if is_failing else ""
+        self.view.is_disk_failing = any(problem.stops for problem in disk_problems(disk))
         # Less serious problems are logged only if the next check still finds them.
         lasting = self.clock.seconds() - LOOK_S
         found = {
@@ -265,8 +267,8 @@ class SelfCheck:
             )
 
     def _is_tcp_blocked(self, known: PeerState) -> bool:
-        """Return True if a member is unreachable, and has sent gossip since it fell silent."""
-        if known.standing is not Standing.UNREACHABLE or known.failing_since is None:
+        """Return True if a member is silent over TCP, and has sent gossip since."""
+        if known.member.liveness is not Liveness.ALIVE or known.failing_since is None:
             return False
         return self.view.gossip.heard.get(known.member.name, 0.0) > known.failing_since
 
@@ -275,7 +277,7 @@ class SelfCheck:
         name = known.member.name
         floods = self.view.gossip.is_flooded or (known.info is not None and known.info.flooded)
         why = name if name in blocked and not floods else ""
-        return self._lasting(f"UDP to {name}", why) != ""
+        return self._lasting(f"UDP to {name}", why, UDP_BLOCKED_S) != ""
 
     def _undelivered(self, name: str, known: PeerState, now: float) -> int:
         """Return how many hints on this node a member should have received, because it is up."""

@@ -300,10 +300,11 @@ def test_the_second_member_continues_a_change_if_the_first_hangs() -> None:
         n1.drive.hangs, n4.syncs = True, True
         took = cluster.until(lambda: n2.view.layout.stage == "going", "n2 has taken the step")
         assert 2 < took < 6
-        cluster.pass_time(10)
-        assert n1.view.layout.stage == "coming"
+        cluster.pass_time(1)
         behind = f"Not yet using layout {version + 1}: n1. {FOLLOWING}"
         assert n2.view.layouts.waits_for() == [behind]
+        cluster.until(lambda: n2.view.layout.stage == "steady", "the others go on without n1", 15)
+        assert n1.view.layout.stage == "coming"
         n1.drive.hangs = False
         while n1.drive.waiting:
             n1.drive.waiting.popleft()()
@@ -311,8 +312,8 @@ def test_the_second_member_continues_a_change_if_the_first_hangs() -> None:
 
 
 def test_a_member_keeps_its_layout_while_its_disk_fails() -> None:
-    """The node that sends it the new layout gets `NotReady`, and the change waits. Once the disk
-    works again, the member learns the new layout by itself."""
+    """The node that sends it the new layout gets `NotReady`, and the change goes on without it.
+    Once the disk works again, the member learns the new layout by itself."""
     cluster = GossipCluster(7)
     n1, n2, _ = cluster.form("n1", "n2", "n3")
     settle(cluster)
@@ -328,7 +329,7 @@ def test_a_member_keeps_its_layout_while_its_disk_fails() -> None:
     assert "n2 cannot store a layout of the ring" in str(raised[0])
     cluster.pass_time(20)
     assert (n2.view.layout, n2.view.layouts.acked_layout("n2")) == (old, old.version)
-    assert n1.view.layout == coming
+    assert (n1.view.layout.stage, len(n1.view.layout.members)) == ("steady", 4)
     n2.drive.fault = None
     settle(cluster, "n1", "n2", "n3", "n4")
 

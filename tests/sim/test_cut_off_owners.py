@@ -82,7 +82,7 @@ def test_reads_do_not_switch_while_most_owners_are_cut_off() -> None:
     run.world.run_for(10.0)
     run.check_strict_read()
     assert run.stage == "coming"
-    why = f"Start {run.leaver} or {run.lost} again"
+    why = f"Without {run.leaver} and {run.lost}, most owners"
     assert why in " ".join(run.changes(run.here).waits_for())
     run.heal()
     run.wait(lambda: run.stage == "steady")

@@ -213,3 +213,24 @@ def test_packets_that_two_faults_hold_back_arrive_after_both() -> None:
     assert far.got == b""
     bench.world.run_for(3.0)
     assert far.got == b"late"
+
+
+@pytest.mark.parametrize(("kind", "closed"), [("port_closed", "n1"), ("calls_blocked", "n2")])
+def test_a_firewall_holds_up_only_the_connections_in_one_direction(kind: str, closed: str) -> None:
+    bench = Bench()
+    inward, at_n1 = bench.connect("n2", "n1")
+    outward, at_n2 = bench.connect("n1", "n2")
+    bench.inject(kind, closed, seconds=5.0)
+    inward.transport.write(b"in")
+    outward.transport.write(b"out")
+    at_n2.transport.write(b"answer")
+    assert bench.hears("n1", "n2") == (True, True)
+    assert (at_n1.got, at_n2.got, outward.got) == (b"", b"out", b"answer")
+    bench.world.run_for(4.0)
+    assert at_n1.got == b"in"
+
+
+def test_a_closed_udp_port_loses_only_the_datagrams_to_it() -> None:
+    bench = Bench()
+    bench.inject("udp_closed", "n1")
+    assert bench.hears("n1", "n2") == (True, False)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from dynamo.cluster.layout.proposer import BallotRound
 from dynamo.wire.control_messages import LayoutAccept, LayoutPrepare
@@ -18,8 +19,8 @@ from tests.support.simulated import finish, make_bucket, put, read, start_world
 class Switching:
     """A cluster of five that a node leaves. `late` gets all files, but does not copy them yet.
 
-    The other nodes hold it dead, and begin to vote on the switch. Their disks stall when they are
-    asked for the given kind of vote. `late` is back before they go on.
+    The other nodes hold it dead, and begin to vote on the switch. The requests for the given kind
+    of vote are held back. `late` is back before they go on.
     """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, vote: type) -> None:
@@ -32,12 +33,16 @@ class Switching:
         finish(self.world, self.world.node(leaver)._parts.ring_changes.leave())
         self.world.run_for(1.0)
         asked: list[Any] = []
+        self._released: Deferred[None] = Deferred()
         run = BallotRound.run
 
         async def run_slowly(ballot: BallotRound, op: Any, *more: Any) -> None:
             if isinstance(op, vote) and not asked:
                 asked.append(op)
-                self.stall(True, *self.others)
+            if isinstance(op, vote) and not self._released.called:
+                waiting: Deferred[None] = Deferred()
+                self._released.addCallback(waiting.callback)
+                await waiting
             await run(ballot, op, *more)
 
         monkeypatch.setattr(BallotRound, "run", run_slowly)
@@ -46,6 +51,8 @@ class Switching:
         self.cut_off(False)
         view = self.world.node(self.late).view
         self.wait(lambda: self.view.is_healthy(self.late) and not view.hint_holders())
+        voters = [self.world.node(name).view.layouts.trackers for name in self.others]
+        self.wait(lambda: all(trackers.is_running(self.late) for trackers in voters))
 
     @property
     def view(self) -> Any:
@@ -56,9 +63,9 @@ class Switching:
         schedule = self.world.schedule
         assert schedule.run_while(lambda: not done(), schedule.now + 20.0)
 
-    def stall(self, stalled: bool, *names: str) -> None:
-        for name in names:
-            self.world.hosts[name].drive.stalled = stalled
+    def release(self) -> None:
+        """Let the vote go on."""
+        self._released.callback(None)
 
     def cut_off(self, cut: bool) -> None:
         """Cut all links between `late` and the others, or repair them."""
@@ -77,8 +84,8 @@ def test_a_new_owner_without_its_data_does_not_say_that_a_file_does_not_exist(
 ) -> None:
     """Its disk is slow, so it does not use the new layout yet."""
     run = Switching(monkeypatch, LayoutAccept)
-    run.stall(True, run.late)
-    run.stall(False, *run.others)
+    run.world.hosts[run.late].drive.stalled = True
+    run.release()
     run.wait(lambda: run.view.layout.stage == "going")
     assert run.world.node(run.late).view.layout.stage == "coming"
     # The other owners are slow to answer, so the reader asks the new one too.
@@ -91,7 +98,7 @@ def test_reads_do_not_switch_if_an_owner_without_its_data_is_back_before_the_vot
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     run = Switching(monkeypatch, LayoutPrepare)
-    run.stall(False, *run.others)
+    run.release()
     run.world.run_for(10.0)
     assert run.view.layout.stage == "coming"
     run.world.node(run.late).background.runner.resume("transfer")

@@ -54,6 +54,12 @@ def plan(session: Session, **change: str | None) -> None:
     given = {name: value for name, value in change.items() if value is not None}
     if not given:
         raise click.UsageError("Say which change to plan, such as --join n4.")
+    for option in ("weight", "zone"):
+        if "join" not in given and ":" not in given.get(option, ":"):
+            raise click.UsageError(
+                f"Say which node gets that {option}, as in --{option} n2:{given[option]}. Only "
+                "beside --join is no name needed."
+            )
     answer = session.client().ask("GET", "/v1/ring/plan", given)
     if session.as_json:
         session.print_answer(answer)

@@ -25,7 +25,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.cluster.layout.proposer import BACKOFF_S, Proposer
 from dynamo.cluster.layout.ring_cache import RingCache
-from dynamo.cluster.layout.trackers import LocalProgress, TrackerHost, UpdateTrackers
+from dynamo.cluster.layout.trackers import FOLLOW_S, LocalProgress, TrackerHost, UpdateTrackers
 from dynamo.core.barriers import GracePeriods
 from dynamo.core.layout.layout import BIRTH_BITS, NONE, Layout, with_member
 from dynamo.core.layout.paxos import AcceptorState, decided_alone
@@ -108,6 +108,9 @@ class LayoutService:
     _heard: int = 0
     """The latest layout version that another member has said to use."""
 
+    _storing_since: float | None = None
+    """Time since which this node has tried in vain to store a later layout, or None."""
+
     _is_replacement: bool = False
     """True if this process began with an empty disk, while the ring was losing a dead member of its
     name."""
@@ -178,6 +181,12 @@ class LayoutService:
         layout = self.layout
         is_pending = layout.stage == "coming" and self.synced < layout.version
         return is_pending and self._heard > layout.version
+
+    @property
+    def is_stuck(self) -> bool:
+        """True if this node's disk has refused a later layout for seconds, or hangs."""
+        since = self._storing_since
+        return since is not None and self._clock.seconds() - since > FOLLOW_S
 
     # Start and stop.
 
@@ -281,7 +290,10 @@ class LayoutService:
             is_new = not self._layout_store.node_state.actor or (old.version > 0 and not same)
             forgot = is_new and layout.knows(me)
             self._is_replacement = me in layout.removed and (forgot or self._is_replacement)
+            if self._storing_since is None:
+                self._storing_since = self._clock.seconds()
             news = await self._layout_store.adopt(layout, refill=gains, out=out, forgot=forgot)
+            self._storing_since = None
         except Exception as error:
             raise NotReady(f"{me} cannot store a layout of the ring: {error}") from error
         if news and not self._stopped:

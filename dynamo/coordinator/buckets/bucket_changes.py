@@ -44,7 +44,6 @@ from dynamo.errors import (
     NotReady,
     QuorumNotMet,
     Replaced,
-    StorageFault,
     TooLarge,
 )
 from dynamo.interfaces import ClusterView
@@ -365,8 +364,6 @@ class BucketCoordinator:
             except DynamoError:
                 continue
             assert isinstance(reply, BucketClaimReply)
-            with suppress(StorageFault):
-                await self.buckets.merge([reply.bucket])
             return node if reply.new else None
         return self.view.name if self._claimed(op).new else None
 

@@ -124,8 +124,6 @@ class BucketRegister:
             raise _too_few(
                 "change", bucket.name, answered, f"{why}; the change may still take effect"
             )
-        if self.view.name in poll.faults:
-            self.buckets.hold([bucket])
         await self._leave_behind(poll)
 
     def pass_on(self, op: BucketForward) -> Deferred[PeerReply]:
@@ -160,13 +158,18 @@ class BucketRegister:
         # to use the bucket. So this node stores the deletion last. Otherwise it would delete their
         # files when it is back. An entry, such as an access key, has no files, so its deletion is
         # stored first.
-        is_last = bucket.deleted and not bucket.is_entry
-        here = {self.view.name} if is_last or await self._store(bucket, poll) else set()
+        me, is_last = self.view.name, bucket.deleted and not bucket.is_entry
 
-        def is_met() -> bool:
-            return self._quorums().is_met({*here, *poll.answers})
+        def is_met(*more: str) -> bool:
+            return self._quorums().is_met({*poll.answers, *more})
+
+        def is_own_turn() -> bool:
+            is_tried = me in poll.open or me in poll.answers or me in poll.faults
+            return not is_tried and (not is_last or is_met(me))
 
         while True:
+            if is_own_turn():
+                poll.ask(me, self.view.replica(me).call(BucketMerge((bucket,))))
             # This process may have been stopped in the loop. Then the client has given up.
             for name in self._others() if self._now() < until else ():
                 is_told = name in poll.open or name in poll.answers
@@ -174,29 +177,23 @@ class BucketRegister:
                     pause = RETRY_S if name in poll.faults else 0.0
                     poll.ask(name, Deferred.fromCoroutine(self._tell(name, bucket, until, pause)))
             if is_met():
-                if not is_last or await self._store(bucket, poll):
-                    return None
-                is_last, here = False, set()
-            elif self._now() >= until:
+                await self._keep_here(bucket, poll)
+                return None
+            if self._now() >= until:
                 why = poll.missing_answers() or "the other members are down"
-                return self._quorums().shortfall({*here, *poll.answers}), why
-            elif poll.open:
-                await poll.wait(is_met, min(RETRY_S, until - self._now()))
+                return self._quorums().shortfall({*poll.answers, me}), why
+            pause = min(RETRY_S, until - self._now())
+            if poll.open:
+                await poll.wait(lambda: is_met() or is_own_turn(), pause)
             else:  # Nobody is left to ask until a member comes back.
-                await deferLater(self.clock, min(RETRY_S, until - self._now()))  # type: ignore[arg-type]
+                await deferLater(self.clock, pause)  # type: ignore[arg-type]
 
-    async def _store(self, bucket: Bucket, poll: Poll) -> bool:
-        """Store a state on this node. Return False if its disk refuses, and note why in `poll`."""
-        me = self.view.name
-        held = self.buckets.unstored.get(bucket.name)
-        try:
-            if held is not None and held.merge(bucket) == held:
-                raise StorageFault("The disk has not taken this state before.")
-            await self.buckets.merge([bucket])
-        except StorageFault as error:
-            poll.faults[me] = f"{me}: {error}"
-            return False
-        return True
+    async def _keep_here(self, bucket: Bucket, poll: Poll) -> None:
+        """Make sure that this node knows a state that most members have, also if its disk fails."""
+        held = self.buckets.get(bucket.name)
+        if held.merge(bucket) != held:
+            await poll.wait(lambda: self.view.name not in poll.open, SILENT_S)
+            self.buckets.hold([bucket])
 
     async def _leave_behind(self, poll: Poll) -> None:
         """Give the members that lack a state a moment to store it. Remind those that do not."""
@@ -204,7 +201,7 @@ class BucketRegister:
         def awaited() -> list[str]:
             return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
 
-        refusing = set(poll.faults)
+        refusing = {*poll.faults, self.view.name}
         await poll.wait(lambda: not awaited(), SILENT_S)
         for name in awaited():
             self.view.report_request(name, False)

@@ -33,8 +33,10 @@ def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
     """Yield the problems of TCP ports that do not answer, while gossip over UDP passes."""
     blocked = [other for other in seen.neighbours if other.tcp_blocked]
     up = [other for other in seen.neighbours if not other.away_s]
-    if seen.unreached_by:
-        yield _port_closed(seen.name, seen.address, spoken_names(seen.unreached_by))
+    # If both ways fail, the other member's problem says it.
+    callers = set(seen.unreached_by) - {other.name for other in blocked}
+    if callers:
+        yield _port_closed(seen.name, seen.address, spoken_names(callers))
     if len(blocked) < max(len(up), 2):
         yield from (_port_closed(other.name, other.address, seen.name) for other in blocked)
         return

@@ -80,12 +80,14 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
     gone, partitions = spoken_names(seen.silent), seen.partitions
     remedies = _bring_back(seen)
     if seen.alive < seen.needed:
+        up = f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Away: {gone}."
+        if any(other.tcp_blocked for other in seen.neighbours):
+            up = f"{seen.alive} can be reached from {seen.name}. TCP connections fail to {gone}."
         yield Problem(
             "quorum_lost",
             "bad",
             seen.name,
-            f"A read or write needs {seen.needed} nodes, and only "
-            f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Away: {gone}.",
+            f"A read or write needs {seen.needed} nodes, and only {up}",
             "Reads and writes fail unless they ask for fewer copies, as with ?r=1 or ?w=1.",
             remedies,
             stops=True,

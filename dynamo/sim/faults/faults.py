@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 import attrs
 
 from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
-from dynamo.sim.faults.network import LINK_KINDS, Links
+from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
 from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
 from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
 from dynamo.sim.world.plan import LASTING_S, PlannedFault
@@ -34,7 +34,7 @@ KINDS: dict[str, str] = {**FAILURES, **RING_KINDS}
 NOT_YET: dict[str, str] = {}
 """Kinds that are never drawn, because the nodes cannot repair their damage yet."""
 
-STAGED = frozenset(("hold",))
+STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
 """Kinds that are not drawn here, because they need matching requests of clients. The module
 `dynamo.sim.faults.sleeps` draws both."""
 

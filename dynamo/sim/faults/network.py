@@ -30,15 +30,23 @@ LINK_KINDS = {
     "partition": "Two groups of nodes cannot reach each other.",
     "one_way": "Data from one group of nodes to the others is lost. The other direction works.",
     "bridge": "Two groups of nodes cannot reach each other, but one more node reaches both.",
+    "port_closed": "TCP connections from other nodes to a node get no answer. All else passes.",
+    "port_refuses": "TCP connections from other nodes to a node are refused. All else passes.",
+    "calls_blocked": "TCP connections from a node to other nodes get no answer. All else passes.",
+    "udp_closed": "Datagrams to a node are lost. All else passes.",
     "client_cut": "A client's machine and a node cannot reach each other.",
 }
 """Kinds of network faults. Their `targets` are:
 
 - for the first six kinds, one node with all its paths, or several nodes with the paths between
   them;
+- for the kinds of a firewall, one node;
 - for `bridge`, the node that reaches both groups, and then one of the groups;
 - for `partition` and `one_way`, one of the two groups.
 """
+
+FIREWALLS = ("port_closed", "port_refuses", "calls_blocked", "udp_closed")
+"""Kinds in which a firewall blocks a part of the traffic between one node and the others."""
 
 CUTTING = frozenset(("partition", "one_way", "bridge", "client_cut"))
 """Kinds that let nothing pass."""
@@ -67,6 +75,8 @@ class Links:
             self._own.setdefault(path, (path.latency, path.jitter, path.bandwidth))
             self._on.setdefault(path, {})[number] = fault
             self._follow(path)
+        if fault.kind == "port_refuses":
+            self._reset_accepted(fault.targets[0])
         return "" if paths else "no such path"
 
     def end(self, number: int) -> None:
@@ -79,6 +89,10 @@ class Links:
         """Compute the state of a path from its normal values and its active faults."""
         blocked = path.cut or path.stalled_until == FOREVER
         path.latency, path.jitter, path.bandwidth = self._own[path]
+        kinds, was_closed = {fault.kind for fault in self._on[path].values()}, bool(path.firewall)
+        path.firewall = "refuse" if "port_refuses" in kinds else ""
+        if not kinds.isdisjoint(("port_closed", "calls_blocked")):
+            path.firewall = "drop"
         arriving, path.twice, cut, stalled, holding = 1.0, 0.0, False, False, False
         for fault in self._on[path].values():
             if fault.kind == "loss":
@@ -93,13 +107,13 @@ class Links:
             cut = cut or fault.kind in CUTTING
             stalled = stalled or fault.kind in ("stream_stall", "hold")
             holding = holding or fault.kind == "hold"
-        path.loss = 1.0 - arriving
+        path.loss = 1.0 if "udp_closed" in kinds else 1.0 - arriving
         path.cut = cut
         path.stalled_until = FOREVER if stalled else 0.0
         path.holding = holding
         if not holding and not cut:
             self._world.network.let_go(path)
-        if blocked and not cut and not stalled:
+        if (blocked or was_closed) and not cut and not stalled:
             self._world.network.open(path)
 
     # Targets.
@@ -113,8 +127,10 @@ class Links:
         network, nodes = self._world.network, self._world.hosts
         ips = [nodes[name].machine.ip for name in fault.targets]
         rest = [host.machine.ip for name, host in nodes.items() if name not in fault.targets]
-        if fault.kind == "one_way":
+        if fault.kind in ("one_way", "calls_blocked"):
             return network.paths(ips, rest)
+        if fault.kind in FIREWALLS:
+            return network.paths(rest, ips)
         if fault.kind in ("partition", "bridge"):
             group = ips[1:] if fault.kind == "bridge" else ips
             return network.paths(group, rest) + network.paths(rest, group)
@@ -145,6 +161,14 @@ class Links:
                 end.out.drop()
             end.lost(ConnectionLost())
         return "" if ends else "no connections"
+
+    def _reset_accepted(self, name: str) -> None:
+        """Reset the connections that other nodes have opened to a node."""
+        hosts, network = self._world.hosts, self._world.network
+        for other in hosts.values():
+            for end in network.between(other.machine, hosts[name].machine):
+                if not end.is_server:
+                    end.lost(ConnectionLost())
 
     def _half_open(self, here: Machine, there: Machine) -> str:
         """Break the connections of `here` to `there`, without telling `there`."""

@@ -3,6 +3,9 @@
 Meanwhile the other nodes do what the sleeping node was asked for, and the clients make newer
 changes. When the node wakes up, it finds the old requests. They must not undo the newer changes. To
 test this, clients write keys and change buckets for which other nodes ask the sleeping node first.
+
+The same requests go with the faults in which a node runs and cannot do its part: a firewall blocks
+one of its ports, or another program fills its disk.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import attrs
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.versions.bucket import Bucket
 from dynamo.sim.clients.workload import BUCKETS, KNOWN, SMALL
+from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS
 from dynamo.sim.faults.scenarios import COPIES, ZONE, Scenarios
 from dynamo.sim.world.plan import Operation, PlannedFault
 
@@ -34,6 +38,10 @@ SHORTEST_S, LONGEST_S = 0.1, 60.0
 
 KINDS = ("pause", "pause", "pause", "pause", "hold", "hold", "disk_stalled")
 """The faults that are sleeps. The more common ones are listed more often."""
+HINDRANCES = (*FIREWALLS, "port_closed", "stream_stall", "disk_filled", "disk_filled")
+"""The faults of a node that stays awake."""
+HINDERED_SHARE = 0.3
+"""The share of runs that have such faults. No run has both these and sleeps."""
 PATIENCE_S = (0.2, 0.5, 1.0, 2.5)
 """Seconds after which a client gives up a request."""
 KEYS = 5
@@ -47,8 +55,24 @@ REPEATED = ("put", "delete")
 """Kinds of requests with an idempotency key, by which a node recognises a retry."""
 
 
+def choose_kinds(rng: Random, *, links: bool) -> tuple[str, ...]:
+    """Draw the kinds of faults that a run has, if any. If `links`, no disk is filled."""
+    drawn = rng.random()
+    if drawn < SHARE:
+        return KINDS
+    if drawn < SHARE + HINDERED_SHARE:
+        return tuple([kind for kind in HINDRANCES if kind in LINK_KINDS or not links])
+    return ()
+
+
 def draw(
-    rng: Random, *, names: Sequence[str], clients: int, seconds: float, partitions: int
+    rng: Random,
+    *,
+    names: Sequence[str],
+    clients: int,
+    seconds: float,
+    partitions: int,
+    kinds: Sequence[str] = KINDS,
 ) -> Scenarios:
     """Draw the sleeps of a run on the members `names`, and what clients do meanwhile.
 
@@ -59,7 +83,7 @@ def draw(
     at = rng.uniform(BEFORE_S, 0.4 * seconds)
     while at < seconds - LAST_S:
         lasts = _length(rng)
-        story.sleep(at, lasts)
+        story.sleep(at, lasts, kinds)
         at += lasts + rng.uniform(10.0, 40.0)
     # After `seconds`, the state of the cluster is checked, so nobody may write any more.
     in_time = [operation for operation in story.operations if operation.at < seconds]
@@ -94,9 +118,9 @@ class _Story:
         self.faults: list[PlannedFault] = []
         self.operations: list[Operation] = []
 
-    def sleep(self, at: float, lasts: float) -> None:
+    def sleep(self, at: float, lasts: float, kinds: Sequence[str]) -> None:
         """Add a sleep of one node, and clients whose requests need that node."""
-        sleeper, kind = self._rng.choice(self._names), self._rng.choice(KINDS)
+        sleeper, kind = self._rng.choice(self._names), self._rng.choice(kinds)
         self.faults.append(
             PlannedFault(at=round(at, 3), kind=kind, targets=(sleeper,), seconds=round(lasts, 3))
         )

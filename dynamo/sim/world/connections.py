@@ -90,12 +90,13 @@ class _Greeting:
         near, there = self._near, self._there
         if self._waits(near.machine, there, self._arrive):
             return
-        if not self._passes(near.machine, there) or not there.up:
+        firewall = self._network.path(near.machine.ip, there.ip).firewall
+        if not self._passes(near.machine, there) or not there.up or firewall == "drop":
             self._later(self.set_out)
             return
         back = self._network.path(there.ip, near.machine.ip)
         port = there.tcp.get(self._port)
-        if port is None:
+        if port is None or firewall:
             self._network.later(self._network.delay(back), self._refused)
             return
         if port.is_full:
@@ -190,7 +191,7 @@ class StreamPort:
     def welcome(self, end: TcpEndpoint) -> None:
         """Accept a connection in the kernel. The process gets it in its next turn."""
         self._waiting += 1
-        end.accepted = True
+        end.accepted = end.is_server = True
         self._machine.ends[end] = None
         self.reactor.soon(self._accept, end)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import attrs
 
@@ -67,6 +67,9 @@ class Link:
 
     stalled_until: float = 0.0
     """Virtual time before which no stream data passes."""
+
+    firewall: Literal["", "drop", "refuse"] = ""
+    """What happens to the connections that this end opens. Those of the other end still work."""
 
     holding: bool = False
     """True while the link holds packets back, to deliver them later."""

@@ -52,6 +52,8 @@ class TcpEndpoint:
         self.protocol: Any = None
         self.connector: Connector | None = None
         self.connected = False
+        self.is_server = False
+        """True if the other end has opened this connection."""
         self.accepted = False
         """True if the kernel has accepted this connection, but the process has not yet."""
         self._was_reset = False

@@ -29,6 +29,7 @@ class Side(Protocol):
     """An end of a connection, as the network sees it."""
 
     machine: Machine
+    is_server: bool
 
     def room(self) -> int:
         """Return how many more bytes the kernel of this end accepts."""
@@ -101,7 +102,8 @@ class Pipe:
         if not self.queue:
             return
         network, path = self.network, self.path
-        if path.cut or network.schedule.now < path.stalled_until or not self.sink.machine.up:
+        is_blocked = path.cut or (path.firewall and self.sink.is_server)
+        if is_blocked or network.schedule.now < path.stalled_until or not self.sink.machine.up:
             self._wait()
             return
         what = self.queue[0][1]
