@@ -13,7 +13,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Without compiled files, each node that a test starts compiles all its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench bench-against bench-changes bench-conditions bench-failover bench-flood bench-freeze bench-gossip bench-grow bench-many bench-repair bench-ring bench-s3 bench-sleeping clean constraints fuzz package
+.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench bench-against bench-bad-member bench-changes bench-conditions bench-failover bench-flood bench-freeze bench-gossip bench-grow bench-many bench-repair bench-ring bench-s3 bench-sleeping clean constraints fuzz package
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -88,6 +88,9 @@ bench: $(STAMP) ## what a PUT and a GET cost (ARGS=--quick: in a minute)
 
 bench-against: $(STAMP) ## what a PUT and a GET cost beside another commit, in one run (ARGS=COMMIT)
 	@$(BIN)/python bench/against.py $(ARGS)
+
+bench-bad-member: $(STAMP) ## how long buckets and keys take to change beside a closed port, a full disk, a frozen node; needs root
+	@$(BIN)/python bench/bad_member.py $(ARGS)
 
 bench-changes: $(STAMP) ## nodes join, leave, are removed and replaced under load that checks every answer
 	@$(BIN)/python bench/changes.py $(ARGS)

@@ -125,8 +125,8 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     )
     drawn = _faults(stage, scenes)
     operations = _operations(stage, scenes, drawn)
-    if stage.dice("sleepers").random() < sleeps.SHARE:
-        asleep = _sleeps(stage)
+    if kinds := sleeps.choose_kinds(stage.dice("sleepers"), links=stage.links):
+        asleep = _sleeps(stage, kinds)
         drawn += asleep.faults
         first = max(operation.number for operation in operations) + 1
         operations += tuple(sleeps.numbered(asleep.operations, first))
@@ -148,13 +148,14 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     )
 
 
-def _sleeps(stage: _RunStage) -> Scenarios:
+def _sleeps(stage: _RunStage, kinds: Sequence[str]) -> Scenarios:
     return sleeps.draw(
         stage.dice("sleeps"),
         names=stage.names[: stage.founders or None],
         clients=stage.clients,
         seconds=stage.seconds,
         partitions=settings(stage.seed)["cluster"]["partitions"],
+        kinds=kinds,
     )
 
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 DISK_KINDS = {
     "disk_full": "A disk is full.",
+    "disk_filled": "Another program fills a disk, so that not even the reserve is left.",
     "disk_slow": "A disk needs `amount` times as long for everything.",
     "disk_stalled": "A disk completes no operation until the end of the fault.",
     "chunk_flip": "A bit flips in a chunk on a disk.",
@@ -145,7 +146,8 @@ class Disks:
         """Set the state of a disk according to its active faults."""
         faults = [fault for fault in self._on.values() if host.name in fault.targets]
         drive = host.drive
-        drive.full = any(f.kind == "disk_full" for f in faults)
+        drive.has_reserve = not any(f.kind == "disk_filled" for f in faults)
+        drive.full = any(f.kind == "disk_full" for f in faults) or not drive.has_reserve
         drive.slow = max((f.amount for f in faults if f.kind == "disk_slow"), default=1.0)
         stalled = any(f.kind == "disk_stalled" for f in faults)
         if drive.stalled != stalled:

@@ -35,7 +35,7 @@ from dynamo.sim.oracle.pending_hints import PendingHintChecks
 from dynamo.sim.oracle.quiescent import QuiescentChecks
 from dynamo.sim.oracle.read_repair import RepairChecks
 from dynamo.sim.oracle.ring_changes import RingChecks
-from dynamo.sim.world.history import History
+from dynamo.sim.world.history import BucketChange, History
 from dynamo.sim.world.schedule import EPOCH_S, START_S
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import Host, World
@@ -184,6 +184,7 @@ class Oracle:
         self.live.by_all_rings, self.live.serves = self.rings.by_all_rings, self._serves
         history.watcher = self.live
         self.live.whole, self.live.well = self._whole, self._well
+        self.live.is_outdated = self._is_outdated
         self._rest: QuiescentChecks | None = None
         self._hints_alone = hints_alone
         self.reads_mend = True
@@ -379,6 +380,13 @@ class Oracle:
         """Return True if all nodes are up, see each other, and have recovered lost disks."""
         nodes = [self.world.hosts[name].node for name in self.world.present()]
         return self._well() and not any(n is not None and n.node_state.refilling for n in nodes)
+
+    def _is_outdated(self, name: str, change: BucketChange) -> bool:
+        """Return True if a node neither knows a change nor asks the others before it serves."""
+        node = self.world.hosts[name].node
+        if node is None or node.view.peers.unmet or node.view.gossip.is_mute:
+            return False
+        return node.buckets.get(change.bucket).is_there == change.deletes
 
     def _well(self, entry: str = "") -> bool:
         """Return True if all nodes are up and see each other.

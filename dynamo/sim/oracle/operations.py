@@ -62,6 +62,9 @@ class OperationChecks:
     whole: Callable[[], bool] = lambda: False
     """Returns True if all nodes see each other and have recovered lost disks."""
 
+    is_outdated: Callable[[str, BucketChange], bool] = lambda name, change: True
+    """Returns True if a node would serve a client now as if this change had not happened."""
+
     whole_since: float | None = None
     """Time since which `whole` was true at every look. None if it was false at the last one."""
 
@@ -326,7 +329,8 @@ class OperationChecks:
         self.tally.held("I9")
 
     def changed(self, change: BucketChange) -> None:
-        """Check that every node has an acknowledged change of a bucket on disk (I9).
+        """Check that most nodes have an acknowledged change of a bucket on disk, and that no other
+        node would serve a client by the state before (I9).
 
         This is checked only if all nodes saw each other and no other change of the bucket was in
         progress.
@@ -340,9 +344,10 @@ class OperationChecks:
             or any(at >= change.begun - CHANGE_S for at in self.spoiled.values())
         ):
             return
-        for host, mirror in self.registry.mirrors.items():
-            state = mirror.buckets.get(change.bucket)
-            if (state is not None and state.is_there) == change.deletes:
+        states = {host: m.buckets.get(change.bucket) for host, m in self.registry.mirrors.items()}
+        lacking = [h for h, s in states.items() if (s is not None and s.is_there) == change.deletes]
+        for host in lacking:
+            if 2 * len(lacking) > len(states) or self.is_outdated(host, change):
                 what = "deleted" if change.deletes else "made"
                 self._broken(
                     "I9",

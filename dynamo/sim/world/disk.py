@@ -131,6 +131,8 @@ class SimulatedDrive:
         self._disk: SimDisk | None = None
         self.full = False
         """While this is true, every operation that needs room fails with `StorageFull`."""
+        self.has_reserve = True
+        """If this is false, a full drive also refuses the commits that free space."""
         self.bytes_max = bytes_max
         """Size of the drive in bytes, or None if it is unlimited."""
         self.counts: Counter[str] = Counter()
@@ -156,7 +158,7 @@ class SimulatedDrive:
         process = Process(self._pace, self.limbo)
         self._disk = SimDisk(
             process,
-            SimEngine(self._store, self.room),
+            SimEngine(self._store, self.room, lambda: self.has_reserve),
             SimChunks(self._shelves, process, self.room),
         )
         return self._disk

@@ -151,15 +151,20 @@ class SimEngine(EverythingInMemory, DriveReader):
     """The `Engine` of a node, which works on a `Store`.
 
     `room` returns how many more bytes fit, or None if the drive is unlimited. If it returns a
-    negative number, only jobs that free space can be committed.
+    negative number, only jobs that free space can be committed, and these only if `has_reserve()`.
 
     After `hold`, a commit is only prepared. `settle` makes it visible and durable. Without `hold`,
     this happens at once.
     """
 
-    def __init__(self, store: Store, room: Callable[[], int | None]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        room: Callable[[], int | None],
+        has_reserve: Callable[[], bool] = lambda: True,
+    ) -> None:
         super().__init__()
-        self._store = store
+        self._store, self._has_reserve = store, has_reserve
         self._room = room
         self._holding = False
         self.owed: dict[str, Rows] | None = None
@@ -211,7 +216,7 @@ class SimEngine(EverythingInMemory, DriveReader):
             self.settle()
             self.hold()
         growing = not all(map(is_freeing, jobs))
-        room = self._room() if growing else None
+        room = self._room() if growing or not self._has_reserve() else None
         if room is not None and room < 0:
             raise StorageFull
         transaction = MemoryTransaction(self._store.tables)
