@@ -46,7 +46,7 @@ NODE_CLOCK: Callable[[], float] = (
 """The clock of a node, which nobody can set. On Linux it goes on while the machine sleeps, so the
 node notices afterwards that it was away. `time.monotonic` stands still meanwhile."""
 
-RESTART_S = 10.0
+RESTART_S = 2.0
 """Seconds that a node with a damaged store has to stop in order, before it starts again."""
 
 TWISTD_PIDFILE = "twistd.pid"

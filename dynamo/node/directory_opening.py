@@ -73,7 +73,11 @@ def open_directory(
         note_suspicion(config.node.data_dir)
         on_damage(why)
 
-    disk = LocalDisk(config.node.data_dir, reactor, damaged)
+    try:
+        disk = LocalDisk(config.node.data_dir, reactor, damaged)
+    except Corrupt:
+        opening.prepare("LMDB refuses to open it")
+        disk = LocalDisk(config.node.data_dir, reactor, damaged)
     opening.begin_run(disk)
     return disk
 
@@ -98,8 +102,8 @@ class _Opening:
     def chunks(self) -> Path:
         return self.config.node.data_dir / "chunks"
 
-    def prepare(self) -> None:
-        """Check the directory, and rebuild its store if that is damaged."""
+    def prepare(self, damage: str = "") -> None:
+        """Check the directory, and rebuild its store if that is damaged, or has this `damage`."""
         make_private_folder(str(self.config.node.data_dir))
         self.label = read_label(self.config.node.data_dir)
         if not any(os.path.lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE)):
@@ -110,6 +114,7 @@ class _Opening:
         with closing(DirectoryLock(str(self.store))):
             suspect = self.store / SUSPECT
             self.found = inspect(str(self.store / DATA_FILE), is_suspect=suspect.exists())
+            self.found.damage = self.found.damage or damage
             if not self.found.is_foreign:
                 self._check_parts()
                 self._repair()

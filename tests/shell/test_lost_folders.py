@@ -185,3 +185,12 @@ def test_the_time_until_the_disk_is_full_is_estimated() -> None:
         health.note_room(DiskSpace(2000, free), 0, clock.seconds())
         clock.advance(3600)
     assert health.full_in_s() == pytest.approx(8 * 3600)
+
+
+def test_a_fault_of_the_store_ends_with_a_check_that_began_after_it() -> None:
+    health = DiskHealth(lambda: 10.0)
+    health.note("store", StorageFault("One write has failed."))
+    health.note_working("store", since=9.0)
+    assert health.failing
+    health.note_working("store", since=11.0)
+    assert not health.failing

@@ -15,6 +15,7 @@ import pytest
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.sim.world.memory_chunks import MemoryChunks
+from dynamo.storage.disk.engine import Transaction
 from dynamo.storage.disk.lmdb import LmdbEngine
 from dynamo.storage.disk.lmdb_pages import PAGE_BYTES
 from dynamo.storage.records import accounting
@@ -80,13 +81,21 @@ def check_seed(seed: int, data: Path, history: History) -> None:
             found = read(records, key)
             if found is None:
                 # A row whose pages are sound is left to the scrub.
-                assert key in lost or not told, (kind, key)
+                assert key in lost or is_open_ended or not told, (kind, key)
             elif found != states[-1]:
                 assert key in uncertain or is_open_ended, (kind, key)
                 assert found == EMPTY or found in states, (kind, key)
             for digest in found.chunk_digests() if found else ():
                 assert accounting.references(records.engine.view(), digest) == 1
         assert not accounting.needs_recount(records.engine.view())
+        assert records.engine.commit([delete_all]) == [None]
+    assert inspect(str(data), is_suspect=True).damage == ""
+
+
+def delete_all(txn: Transaction) -> None:
+    for table in ("records", "bodies", "places"):
+        for row in list(txn.keys(table, b"")):
+            txn.delete(table, row)
 
 
 @pytest.mark.parametrize("seed", range(24))

@@ -67,6 +67,8 @@ def damage_at_random(path: Path, rng: Random) -> str:
     )
     if kind == "cut":
         os.truncate(path, rng.randrange(size))
+    elif kind == "head" and rng.random() < 0.7:
+        overwrite(path, rng.randrange(2) * PAGE_BYTES + rng.randrange(152), rng.randbytes(1))
     elif kind == "head":
         overwrite(path, rng.randrange(2) * PAGE_BYTES, rng.randbytes(rng.choice([512, 8192])))
     for _ in range(rng.choice([1, 3, 20]) if kind not in ("cut", "head") else 0):

@@ -12,10 +12,16 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from dynamo.core.versions.actors import random_epoch
 from dynamo.sim.faults.processes import Processes
+from dynamo.sim.world.disk import DriveSnapshot
+from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.storage.disk.chunks import digest_of
+from dynamo.storage.disk.lmdb_file import Gap
 from dynamo.storage.records import stored_rows
+from dynamo.storage.salvage.rebuild import DERIVED, Rebuild
+from dynamo.storage.salvage.replacement import Circumstances, finish_store
 
 if TYPE_CHECKING:
     from dynamo.sim.world.disk import DiskView, SimulatedDrive
@@ -28,11 +34,15 @@ DISK_KINDS = {
     "disk_stalled": "A disk completes no operation until the end of the fault.",
     "chunk_flip": "A bit flips in a chunk on a disk.",
     "record_flip": "A bit flips in a record on a disk.",
-    "wipe": "A process is killed and its disk replaced by an empty one.",
+    "wipe": "A process is killed and its disk replaced by an empty one. "
+    "If `amount` is between 0.5 and 1, its store is damaged and rebuilt instead.",
     "roll_back": "A process is killed, and its disk gets the contents of `seconds` before.",
 }
 SPOILING = frozenset(("chunk_flip", "record_flip", "wipe", "roll_back"))
 """Kinds that destroy data."""
+
+DAMAGED_PART = 0.4
+"""The chance of each table of a damaged store to lose rows."""
 
 
 class Disks:
@@ -75,7 +85,7 @@ class Disks:
         self._on[number] = fault
         if fault.kind == "wipe":
             self._processes.take_down(number, host.name, "kill")
-            host.drive.wipe()
+            self._lose(host, fault)
             self._tell(host.name, False)
         elif fault.kind == "roll_back":
             self._processes.take_down(number, host.name, "kill")
@@ -135,6 +145,13 @@ class Disks:
         self._world.trace.add(host.name, f"disk: {where} flips")
         return ""
 
+    def _lose(self, host: Host, fault: PlannedFault) -> None:
+        if 0.5 < fault.amount < 1:
+            copies = host.config.replication.n
+            host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, copies))
+        else:
+            host.drive.wipe()
+
     def _put_back(self, number: int, host: Host) -> None:
         if host.node is not None:
             self._world.kill(host.name)
@@ -152,6 +169,28 @@ class Disks:
         stalled = any(f.kind == "disk_stalled" for f in faults)
         if drive.stalled != stalled:
             drive.stalled = stalled
+
+
+def _rebuilt(before: DriveSnapshot, rng: Random, copies: int) -> DriveSnapshot:
+    """Return a member's data directory after some tables have lost a range of their rows."""
+    engine = MemoryEngine()
+    rebuild = Rebuild(None, engine, is_alone=False, copies=copies)
+    for name, table in before.tables.items():
+        keys = list(table.keys)
+        if keys and rng.random() < DAMAGED_PART:
+            first, last = sorted(rng.choices(keys, k=2))
+            rebuild.gaps[name].append(gap := Gap(first, last + b"\x00", "its pages are lost"))
+            keys = [key for key in keys if not gap.has(key)]
+        if name == "meta":
+            rebuild.meta = {key: table.values[key] for key in keys}
+        elif name not in DERIVED:
+            for key in keys:
+                engine.tables[name].set(key, table.values[key])
+    given = Circumstances(
+        damage="", is_alone=False, copies=copies, actor_epoch=random_epoch(rng), facts={}
+    )
+    finish_store(rebuild, given)
+    return DriveSnapshot(engine.tables, before.chunks, engine.number())
 
 
 def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:

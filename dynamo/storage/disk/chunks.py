@@ -363,7 +363,7 @@ def _move(path: str, folder: str) -> None:
 def _write_fault(error: OSError) -> StorageFault:
     if is_full(error.errno):
         return StorageFull()
-    return StorageFault(f"A chunk cannot be written: {error.strerror}")
+    return StorageFault(f"A chunk cannot be written: {error.strerror}.")
 
 
 def _holds(path: str, data: bytes) -> bool:

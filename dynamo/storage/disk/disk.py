@@ -18,13 +18,14 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.storage.disk.chunks import Chunks, FileChunks
-from dynamo.storage.disk.engine import Engine
+from dynamo.storage.disk.engine import Engine, Transaction
 from dynamo.storage.disk.files import disk_space, make_private_folder
 from dynamo.storage.disk.health import DiskHealth
 from dynamo.storage.disk.label import ChunkLabel, Labeller
 from dynamo.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
 from dynamo.storage.disk.preloader import Preloader
 from dynamo.storage.disk.set_aside import find_set_aside
+from dynamo.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.storage.disk.worker_threads import Run, WorkerThreads
 from dynamo.wire.node_info import DiskSpace
 
@@ -80,6 +81,13 @@ OpenDisk = Callable[[], Disk]
 """Opens a node's disk when the node starts. Raises `StorageFault`."""
 
 
+@frees_space
+def _probe(txn: Transaction) -> None:
+    """Make a commit write to the disk, and leave all rows as they are."""
+    txn.put("meta", b"probe", b"")
+    txn.delete("meta", b"probe")
+
+
 class LocalDisk:
     """The data directory `where`, with LMDB in `store` and chunk files in `chunks`.
 
@@ -132,6 +140,8 @@ class LocalDisk:
     def _check_store(self) -> None:
         self.engine.check()
         self.engine.maintain()
+        if self.health.has_fault("store"):
+            sole_outcome(self.engine.commit([_probe]))
 
     def _space(self) -> DiskSpace:
         """Return the space of the fuller disk, if the store and the chunks have one each."""
@@ -162,6 +172,7 @@ class LocalDisk:
 
     def _checked(self, found: tuple[DiskSpace, int], since: float) -> None:
         self.health.limit = ""
+        self.health.note_working("store", since)
         self.health.note_room(*found, since)
 
     def _check_failed(self, failure: Failure) -> None:

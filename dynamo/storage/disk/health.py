@@ -71,6 +71,15 @@ class DiskHealth:
         else:
             self._last[part] = (self._seconds(), str(fault))
 
+    def has_fault(self, part: str) -> bool:
+        """Return True if a part has failed, and was not seen to work since."""
+        return part in self._last
+
+    def note_working(self, part: str, since: float) -> None:
+        """Note that a part has passed a test that began at the time `since`."""
+        if part in self._last and self._last[part][0] < since:
+            del self._last[part]
+
     def note_room(self, space: DiskSpace, restored: int, since: float) -> None:
         """Note that the disk can be written, and how much space it has.
 

@@ -405,13 +405,13 @@ class LmdbEngine:
             )
             if isinstance(error, lmdb.MapFullError) or is_full(code) or is_cut_short:
                 return self._full()
-        return StorageFault(f"The store cannot be written: {error}")
+        return StorageFault(f"The store cannot be written: {error}.")
 
     def _read_fault(self, error: lmdb.Error) -> StorageFault:
         """Return the fault that describes a failed read."""
         if isinstance(error, DAMAGE):
             return self._damage(str(error))
-        return StorageFault(f"The store cannot be read: {error}")
+        return StorageFault(f"The store cannot be read: {error}.")
 
     def _damage(self, why: str) -> Corrupt:
         """Report that the file is damaged, and return the fault for the caller."""

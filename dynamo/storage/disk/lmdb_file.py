@@ -29,6 +29,9 @@ BRANCH, LEAF, OVERFLOW, HEAD = 1, 2, 4, 8
 IS_TABLE = 2
 """The flag of a node whose value describes a table."""
 
+HAS_NUMBER_KEYS = 8
+"""The flag of the tree of unused pages."""
+
 DEPTH_MAX = 32
 _AHEAD = 4 << 20
 
@@ -77,6 +80,7 @@ class LmdbFile:
     """The file `path`, which no process may be writing. Raises `OSError` if it cannot be opened."""
 
     def __init__(self, path: str) -> None:
+        self._path = path
         self._handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         self.size = os.fstat(self._handle).st_size
         self.is_foreign = _NUMBER.size != struct.calcsize("P")
@@ -101,13 +105,18 @@ class LmdbFile:
 
         Call this once for each tree, because a page that is found twice counts as damaged.
         """
-        _, flags, depth, _, _, _, count, root = TREE.unpack(tree)
+        pad, flags, depth, _, _, _, count, root = TREE.unpack(tree)
         known, found = len(gaps), 0
-        if depth > DEPTH_MAX or (not depth and root != (1 << 64) - 1):
+        # The keys of the tree of unused pages are numbers in the machine's order.
+        is_sorted = not any(tree is head.free for head in self.heads)
+        if (
+            depth > DEPTH_MAX
+            or (not depth and root != (1 << 64) - 1)
+            or (is_sorted and (flags or pad))
+        ):
             gaps.append(Gap(b"", None, "the description of a table is garbage"))
         elif depth:
-            # The tree of unused pages has flags, and its keys are numbers in the machine's order.
-            for row in self._walk(root, depth, Gap(b"", None, ""), gaps, is_sorted=not flags):
+            for row in self._walk(root, depth, Gap(b"", None, ""), gaps, is_sorted=is_sorted):
                 found += 1
                 yield row
         if found != count and len(gaps) == known:
@@ -119,6 +128,7 @@ class LmdbFile:
         lists = [value for _, value in self.rows(head.free, gaps)]
         if gaps:
             raise Corrupt(gaps[0].why)
+        beyond: set[int] = set()
         for value in lists:
             numbers = memoryview(value[: len(value) // 8 * 8]).cast("Q")
             if not numbers or numbers[0] >= len(numbers):
@@ -126,6 +136,12 @@ class LmdbFile:
             for number in numbers[1 : numbers[0] + 1]:
                 if not 2 <= number < head.pages or self._used[number : number + 1] == b"\x01":
                     raise Corrupt(f"page {number} is listed as unused by mistake")
+                if number < len(self._used):
+                    self._used[number] = 1
+                else:
+                    beyond.add(number)
+        if len(beyond) < head.pages - len(self._used):
+            raise Corrupt("pages are missing at its end")
 
     def stray_rows(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows in all pages that `rows` has not reached.
@@ -237,7 +253,7 @@ class LmdbFile:
                 return os.pread(self._handle, size, at)
             except OSError as error:
                 if error.errno not in BAD_SECTOR:
-                    raise
+                    raise OSError(error.errno, error.strerror, self._path) from None
             if hasattr(os, "posix_fadvise"):
                 # The system reads many pages at once, and one bad sector may fail them all.
                 os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_RANDOM)
@@ -254,9 +270,10 @@ class LmdbFile:
         # A later LMDB has longer page heads, and one with 32 bits has shorter ones.
         if not number and MAGIC in struct.unpack_from("=12xI8xI", data):
             self.is_foreign = True
-        size = TREE.unpack(free)[0]
+        size, flags, *_ = TREE.unpack(free)
         is_head = (magic, version, _PAGE.unpack_from(data)[2]) == (MAGIC, VERSION, HEAD)
         is_sound = size in PAGE_SIZES and page_bytes in (0, size) and 0 < last < 1 << 36
+        is_head = is_head and flags & 0xFF == HAS_NUMBER_KEYS
         if not (is_head and is_sound and commit < 1 << 48 and (not commit or commit % 2 == number)):
             return None
         return Head(commit, size, last + 1, catalog, free)

@@ -134,13 +134,17 @@ def delete_bodies(txn: Transaction, table: str, row: bytes, record: Record) -> N
             txn.delete(BODIES, _row(table, row, version))
 
 
+def record_of(place: bytes) -> tuple[str, bytes]:
+    """Return the table, or "" for none, and the row of the record that a body belongs to."""
+    return _TABLE_OF.get(place[_HEAD - 1 : _HEAD], ""), place[_HEAD:]
+
+
 def is_named(view: View, place: bytes) -> bool:
     """Return False if no record needs the body with the row key `place`.
 
     While the row of the record is corrupt, the answer is True.
     """
-    row = place[_HEAD:]
-    table = _TABLE_OF.get(place[_HEAD - 1 : _HEAD], "")
+    table, row = record_of(place)
     data = view.get(table, row) if table else None
     if data is None:
         return False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import islice
 
 import attrs
@@ -93,6 +93,8 @@ def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
         gaps = _read_tables(file, head, found, is_thorough)
         if len(file.heads) < 2:
             found.damage = "one of its first two pages cannot be read"
+        elif head.commit - file.heads[1].commit > 1:
+            found.damage = "its first two pages disagree"
         elif gaps:
             found.damage = gaps[0].why
         elif is_thorough:
@@ -138,9 +140,8 @@ def _read_tables(file: LmdbFile, head: Head, found: Inspection, is_thorough: boo
         else:
             next(rows, None)
         if table in SMALL_TABLES or is_thorough:
-            with suppress(StopIteration):
-                while not gaps:
-                    next(rows)
+            while not gaps and next(rows, None):
+                pass
     return gaps
 
 

@@ -58,9 +58,11 @@ DERIVED = ("refs", tombstone_index.GRAVES)
 """The tables that are not copied."""
 
 BATCH_ROWS = 4000
-"""Rows in one commit. With bodies of 64 KiB it takes 250 MiB of memory at most."""
+"""Rows in one commit."""
 
 BODY_ROWS = 500
+"""Rows in one commit if they may be bodies, which have up to 64 KiB."""
+
 NAMES_MAX = 100_000
 """The number of files that are named as lost, and as uncertain."""
 
@@ -73,9 +75,6 @@ class RebuildOutcome:
 
     records: int = 0
     """The number of records in the new store."""
-
-    missing: int = 0
-    """The number of records that are known to be missing, and that other nodes have."""
 
     lost: int = 0
     """The number of records that are known to be missing, and that had no other copy."""
@@ -120,9 +119,8 @@ class Rebuild:
     _is_behind: bool = False
     """True if the file may have had a later commit than the one that is copied."""
 
-    def run(self) -> None:
-        """Fill the new store, except for the node's own state. Raises `StorageFault`."""
-        self._copy_tables()
+    def complete(self) -> None:
+        """Do steps 2 and 3 with the copied rows. Raises `StorageFault`."""
         self._in_batches(list(self._rows(CHANGES)), _apply_changes)
         if self.file is not None and any(self.gaps.values()):
             self._in_batches(self.file.stray_rows(), self._take_stray, BODY_ROWS)
@@ -131,22 +129,25 @@ class Rebuild:
                 bucket = STATE.decode(row, data)
                 self._buckets[bucket.bucket_id] = bucket
         self._in_batches(self._rows(PLACES), self._check_entry)
+        is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
+        if is_index_lost and self.gaps["records"]:
+            self._in_batches(self._rows(bodies.BODIES, BODY_ROWS), self._check_body, BODY_ROWS)
         for table in RECORD_ROWS:
             for row, data in self._rows(table):
                 if not data:
                     self._ranges.add(row)
             self._in_batches(self._rows(table), partial(self._derive, table))
-        is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         self.losses.has_unknown = self._is_behind or (is_index_lost and bool(self.gaps["records"]))
         self.losses.has_lost_buckets = bool(self.gaps["buckets"])
 
-    def _copy_tables(self) -> None:
+    def copy_tables(self) -> None:
+        """Copy the rows that the trees lead to, and note the gaps. Raises `StorageFault`."""
         file, trees = self.file, {}
         for head in file.heads if file else ():
             assert file is not None
             # LMDB keeps all pages of the commit before the last one.
             if trees := read_catalog(file, head, []):
-                self._is_behind = len(file.heads) < 2 or head != file.heads[0]
+                self._is_behind = head.commit - file.heads[-1].commit != 1
                 break
         if file is None or "meta" not in trees:
             self.gaps.update({table: [EVERYTHING] for table in TABLES})
@@ -220,13 +221,20 @@ class Rebuild:
                 return
         txn.delete(PLACES, where)
 
+    def _check_body(self, txn: Transaction, place: bytes, data: bytes) -> None:
+        """Learn the name of a missing record from its body, unless that is a stray."""
+        table, row = bodies.record_of(place)
+        bucket_id, key = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
+        is_named = table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
+        if is_named and txn.get(table, row) is None and not self._is_in_gap(bodies.BODIES, place):
+            self._lose(txn, bucket_id, key)
+
     def _lose(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
         """Leave a record to the other owners. If there are none, put a corrupt row in its place."""
         if self._is_only_copy(bucket_id):
             row = row_keys.mark(txn, "records", bucket_id, key)
             txn.put("records", row, CORRUPTED_ROWS["records"].encode(row, CorruptedRow(EMPTY, b"")))
             return
-        self.losses.missing += 1
         _forget(txn, bucket_id, key)
 
     def _derive(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
@@ -257,6 +265,10 @@ class Rebuild:
         """Return True if an owned record stays in the new store. Count it if it is not sound."""
         losses, is_only = self.losses, self._is_only_copy(bucket_id)
         is_lost = kept.is_corrupt
+        if self.gaps["records"] and bucket_id not in self._buckets and not is_only:
+            # It may be the rest of a long key whose beginning is lost.
+            _forget(txn, bucket_id, key)
+            return False
         if row_keys.row(bucket_id, key) in self._unconfirmed:
             where = key_index.index_row(bucket_id, key)
             entry = _entry(txn, where)
@@ -294,10 +306,10 @@ class Rebuild:
         at = bisect_right(gaps, row, key=attrgetter("start"))
         return at > 0 and gaps[at - 1].has(row)
 
-    def _rows(self, table: str) -> Iterator[tuple[bytes, bytes]]:
+    def _rows(self, table: str, size: int = BATCH_ROWS) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a table of the new store. Commits may change it meanwhile."""
         start = b""
-        while rows := list(islice(self.engine.view().scan(table, start), BATCH_ROWS)):
+        while rows := list(islice(self.engine.view().scan(table, start), size)):
             yield from rows
             start = rows[-1][0] + b"\x00"
 

@@ -106,9 +106,15 @@ def _rebuild(data: Path, work: Path, given: Circumstances) -> RebuildOutcome:
         file = stack.enter_context(closing(LmdbFile(str(data)))) if data.exists() else None
         engine = stack.enter_context(closing(LmdbEngine(work)))
         rebuild = Rebuild(file, engine, given.is_alone, given.copies)
-        rebuild.run()
-        sole_outcome(engine.commit([frees_space(partial(_write_state, rebuild, given))]))
+        rebuild.copy_tables()
+        finish_store(rebuild, given)
         return rebuild.losses
+
+
+def finish_store(rebuild: Rebuild, given: Circumstances) -> None:
+    """Make a store that a node can start on of the rows that a rebuild has copied."""
+    rebuild.complete()
+    sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, given))]))
 
 
 def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> None:
@@ -172,8 +178,7 @@ def _summary(
             "that is made again may have its files again."
         )
     if not given.is_alone:
-        bad_or_all = "all else that" if bad else "what"
-        told.append(f"It gets {bad_or_all} it lacks from the other members.")
+        told.append("It gets the files that it lacks from the other members, if they have a copy.")
     elif not bad:
         told.append("No file is lost.")
     kept = [f"The damaged file is kept in {aside}."] if is_kept else []
