@@ -12,7 +12,9 @@ has to wait until the node has joined.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 import attrs
 import msgspec
@@ -69,7 +71,7 @@ def prepare(
     of a name. Raise `ConfigError` if the node must not start with the secret that it has.
     """
     folder = SecretFolder(config.node.data_dir)
-    is_new = not (config.node.data_dir / "store").exists()
+    is_new = _is_new(config.node.data_dir)
     starts_cluster = not other_seeds(config)
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
@@ -108,6 +110,13 @@ def prepare(
         raise ConfigError("cluster.tls", problem)
     secrets = _certificate_secrets(config, folder, random_bytes)
     return Preparation(config, secrets, starts_cluster, admin_token or "", spare, folder)
+
+
+def _is_new(where: Path) -> bool:
+    """Return True if no node has used this data directory. Its store may have a disk of its own."""
+    store = where / "store"
+    is_blank = store.is_mount() and not os.path.exists(store / "data.mdb")
+    return (is_blank or not store.exists()) and not os.path.exists(where / "chunks" / "tmp")
 
 
 def with_secret(config: Config) -> Config:

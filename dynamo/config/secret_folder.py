@@ -99,14 +99,14 @@ class SecretFolder:
         try:
             self._replace(path, text)
         except OSError as error:
-            where = error.filename or path
+            where = error.filename2 or error.filename or path
             problem = f"{where} cannot be written ({error.strerror}); {remedy(error.errno)}"
             raise ConfigError("", problem) from None
 
     def _replace(self, path: Path, text: str) -> None:
         make_private_folder(str(self.data_dir))
         make_private_folder(str(self.where))
-        with suppress(FileNotFoundError):
+        with suppress(OSError):  # A file that cannot be read is replaced too.
             if path.read_bytes() == text.encode():
                 return
         draft = path.with_name(f".{path.name}.new")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -14,6 +15,7 @@ from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_files import has_secrets, read_secrets
 from dynamo.config.yaml_text import parse, read_text
+from dynamo.storage.disk.files import remedy
 
 
 def load(
@@ -69,6 +71,8 @@ def _check_folder(folder: Path) -> None:
         raise ConfigError(
             "node.data_dir", f"{nearest} is not a folder; give the path of a folder, new or not"
         )
+    if os.statvfs(nearest).f_flag & os.ST_RDONLY:
+        raise ConfigError("node.data_dir", f"{nearest} is read-only; {remedy(errno.EROFS)}")
     if not os.access(nearest, os.W_OK | os.X_OK):
         raise ConfigError(
             "node.data_dir",

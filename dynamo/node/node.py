@@ -169,9 +169,7 @@ class Node(Service):
             why = str(error)
             if isinstance(error, OSError) and error.filename:
                 why = f"{error.filename} cannot be used ({error.strerror}). "
-                why += (
-                    f"{remedy(error.errno).capitalize()}, or set node.data_dir to another folder."
-                )
+                why += f"{remedy(error.errno).capitalize()}."
             log.critical("{node} cannot start: {why}", node=self.config.node.name, why=why)
             raise SystemExit(f"{self.config.node.name} cannot start: {why}") from None
         self._pauses.start()
