@@ -21,6 +21,7 @@ from dynamo.core.repair.progress import Progress
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.errors import NoSuchMember, NotReady, Refused
 from dynamo.interfaces import Liveness, MemberStatus, RingChangeStatus
+from tests.support.cluster_node import ScriptedVersions
 from tests.support.http import Client, Response, logged_errors  # noqa: F401
 
 PARTITIONS = 64
@@ -32,6 +33,7 @@ class View:
     """The members a to d. All are healthy and report the same amount of data."""
 
     name = "a"
+    protocol = ScriptedVersions()
     second_ring: Ring | None = None
 
     def __init__(self) -> None:
