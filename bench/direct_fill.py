@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred
 from bench.clients import body_of, filler
 from dynamo.background.packing import Packing
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.sim.world.history import etag_of
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.storage.disk.lmdb import LmdbEngine
@@ -62,7 +62,7 @@ def fill(store: Path, prefix: str, clients: int, each: int, size: int, now_ms: i
         for number, name in enumerate(names[start : start + AT_ONCE], start):
             body = body_of(name, size, rest)
             write = hashlib.blake2b(name.encode(), digest_size=len(sample.write)).digest()
-            draft = Draft(write=write, size=size, etag=etag_of(body), body=body)
+            draft = make_draft(write=write, size=size, etag=etag_of(body), body=body)
             stamp = (now_ms << LOGICAL_BITS) + number
             record = Record().put(draft, actor=sample.actor, stamp=stamp, context={})
             many.append((row[:BASE_BYTES], name.encode(), record, False))

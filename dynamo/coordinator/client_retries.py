@@ -12,7 +12,8 @@ from collections.abc import Sequence
 
 import attrs
 
-from dynamo.coordinator.node_inquiry import NodeInquiry
+from dynamo.asking.poll import Inquiry
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.reads import LOOK_S, ReadCoordinator
 from dynamo.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.coordinator.requests import WriteOrder, WriteResult
@@ -21,7 +22,6 @@ from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.actors import node_of
 from dynamo.core.versions.record import Record
 from dynamo.errors import QuorumNotMet, Replaced
-from dynamo.replica.timeout_queue import TimeoutQueue
 from dynamo.wire import peer_messages
 
 
@@ -54,23 +54,20 @@ class ClientRetries:
         record = await self._fetch(order, knowing)
         _require_newest(order, record)
         version = record.version_of(order.write)
-        spread = ReplicaFanOut(
-            self.replication, order.replica_write(record, stored=False), preference, since
-        )
-        spread.start()
+        place = (order.bucket_id, order.key)
+        spread = ReplicaFanOut(self.replication, place, terms, preference, since)
+        spread.start(record)
         await spread.answered
         node = node_of(version.actor) if version else self.replication.view.name
-        return attrs.evolve(order.result(spread, record, node), is_repeated=True)
+        return attrs.evolve(order.result(record, spread.acks, node), is_repeated=True)
 
     async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
         """Return the record of a node in `names` that knows the write, with its content."""
         view, terms = self.replication.view, order.terms
         op = peer_messages.Read(order.bucket_id, order.key, True)
-        inquiry = NodeInquiry(
-            lambda name: view.replica(name).call(op), names, 1, self.lateness, terms.timeout
-        )
-        await inquiry.start()
-        for reply in inquiry.replies.values():
+        inquiry = Inquiry(lambda name: view.replica(name).call(op), names, 1, self.lateness)
+        await inquiry.start(terms.timeout)
+        for reply in inquiry.answers.values():
             assert isinstance(reply, peer_messages.ReadReply)
             return reply.record
         raise QuorumNotMet("write", 0, terms.w, str(inquiry.error or f"no answer from {names[0]}"))

@@ -6,19 +6,32 @@ request, or lie on some members already.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from functools import partial
 
 import attrs
 import msgspec
 
 from dynamo.coordinator.preference_cache import PreferenceCache
-from dynamo.coordinator.requests import Defaults, ReadResult, Upload
+from dynamo.coordinator.requests import (
+    Defaults,
+    QuorumOptions,
+    ReadResult,
+    Upload,
+    require_reachable,
+)
 from dynamo.coordinator.secrets.encryption import KEY_META, Encryption, default_key
-from dynamo.coordinator.uploads import BodyTransfer, StagedBody, StoredBody, StreamedBody
-from dynamo.core.quorum import JointQuorum
+from dynamo.coordinator.uploads import (
+    BodyTransfer,
+    ChunkTargets,
+    ReceivedBody,
+    StagedBody,
+    StoredBody,
+    StreamedBody,
+)
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.parts import PARTS_META, Part, decode_parts, list_size
-from dynamo.core.versions.record import Draft, Version
+from dynamo.core.versions.record import Version
 from dynamo.interfaces import ClusterView
 from dynamo.wire.content_cipher import NO_NONCE, Crypt, PartsDecryptor, crypt_from
 
@@ -34,58 +47,49 @@ class FileContents:
     encryption: Encryption
 
     async def receive(
-        self,
-        upload: Upload,
-        bucket: Bucket,
-        names: Sequence[str],
-        needed: JointQuorum,
-        write: bytes,
-    ) -> Draft:
-        """Bring the body of an upload to the nodes `names`, and return the version to be stored.
+        self, upload: Upload, bucket: Bucket, key: bytes, terms: QuorumOptions, write: bytes
+    ) -> ReceivedBody:
+        """Read the body of an upload, and bring its chunks to the replicas of `key`.
 
         `write` is the id of the write.
         """
-        if isinstance(upload.body, StagedBody) and default_key(bucket) is not None:
-            return await self._encrypt_staged(upload, upload.body, bucket, names, needed, write)
-        if isinstance(upload.body, StagedBody):
-            return await self._hand_out(upload.body, names, needed, write)
-        if isinstance(upload.body, StoredBody):
-            return await self.bodies.share(upload.body, upload, names, needed, write)
-        protected = await self.encryption.protect(upload, bucket)
-        return await self.bodies.receive(protected, names, needed, write)
+        body, targets = upload.body, partial(self.targets, bucket, key, terms)
+        if type(body) is StoredBody:
+            return await self.bodies.share(body, upload, targets(), write)
+        if type(body) is StagedBody:
+            return await self._take_staged(upload, body, bucket, targets, write)
+        if upload.key is not None or bucket.properties.documents:
+            upload = await self.encryption.protect(upload, bucket)
+        return await self.bodies.receive(upload, targets, write)
 
-    async def _encrypt_staged(
+    def targets(self, bucket: Bucket, key: bytes, terms: QuorumOptions) -> ChunkTargets:
+        """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
+        preference = self.preferences.preference_list(bucket.bucket_id, key, terms.n, terms.strict)
+        require_reachable(preference, terms.w)
+        return ChunkTargets(preference.names, preference.quorums(terms.w))
+
+    async def _take_staged(
         self,
         upload: Upload,
         staged: StagedBody,
         bucket: Bucket,
-        names: Sequence[str],
-        needed: JointQuorum,
+        targets: Callable[[], ChunkTargets],
         write: bytes,
-    ) -> Draft:
-        """Read a staged body again, and store it encrypted."""
-        version = staged.draft.version(self.view.name, 0, 0)
-        here = [self.view.replica(self.view.name)]
-        pieces = self.bodies.send(version, 0, version.size, here)
-        body = StreamedBody(pieces, version.size)
-        try:
-            protected = await self.encryption.protect(attrs.evolve(upload, body=body), bucket)
-            return await self.bodies.receive(protected, names, needed, write)
-        finally:
-            if staged.expiry.active():
-                staged.expiry.cancel()
-            self.bodies.discard([self.view.name], staged.draft)
-
-    async def _hand_out(
-        self, staged: StagedBody, names: Sequence[str], needed: JointQuorum, write: bytes
-    ) -> Draft:
-        """Send the chunks of a staged body to the nodes that will store the record."""
+    ) -> ReceivedBody:
+        """Send the chunks of a staged body on. If the bucket encrypts files, read it again."""
         if staged.expiry.active():
             staged.expiry.cancel()  # It would delete the chunks while they are sent.
+        draft = staged.received.draft
         try:
-            return await self.bodies.send_staged(staged.draft, names, needed, write)
+            if default_key(bucket) is None:
+                return await self.bodies.send_staged(draft, targets(), write)
+            pieces = self.bodies.send(draft, 0, draft.size, [self.view.replica(self.view.name)])
+            again = attrs.evolve(upload, body=StreamedBody(pieces, draft.size))
+            return await self.bodies.receive(
+                await self.encryption.protect(again, bucket), targets, write
+            )
         finally:
-            self.bodies.discard([self.view.name], staged.draft)
+            self.bodies.discard(staged.received)
 
     def stream(
         self,

@@ -27,7 +27,7 @@ from dynamo.coordinator.contents import FileContents
 from dynamo.coordinator.listing import Lister
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.read_repair import ReadRepair
-from dynamo.coordinator.reads import ReadCoordinator
+from dynamo.coordinator.reads import ReadCoordinator, ReplicaAnswers
 from dynamo.coordinator.requests import (
     Attempt,
     Defaults,
@@ -120,7 +120,9 @@ class Coordinator:
         )
         self.closing = BucketClosing(self.buckets, self.reader.clock, rng)
         self.file_counts = FileCounts(self.list_versions, self.reader.clock)
-        self.write_back = WriteBack(writer.replication, self.preferences, writer.wall_ms)
+        self.write_back = WriteBack(
+            writer.replication, self.preferences, writer.wall_ms, self.reader.lateness
+        )
         self.versions = FileVersions(
             self.lister, writer.hybrid, writer.wall_ms, rng, self.write_back
         )
@@ -274,48 +276,45 @@ class Coordinator:
         `BadRequest("digest_mismatch")`.
         """
         found, terms = await self._resolve_request(bucket, options, "write")
-        await self._require_room(found, key, upload, upload.body.length or 1, attempt)
-        raw, revision = key.encode(), self.view.revision
+        length, has_limit = upload.body.length, found.properties.max_bytes is not None
+        if has_limit:
+            await self._require_room(found, key, upload, length or 1, attempt)
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
+        asked = None
         if condition is not None:
             asked = self._conditional_order(found, key, options, condition, attempt, left)
-            length = upload.body.length
             await self.conditional.check(asked, is_large=length is None or length > INLINE_MAX)
-        preference = self.preferences.preference_list(found.bucket_id, raw, terms.n, terms.strict)
-        # If W nodes cannot be reached, refuse now, before the client has sent the whole body.
-        for half in preference.by_ring:
-            if len(half.targets) < min(terms.w, len(half.owners)) and not half.more_fallbacks:
-                gone = ", ".join(half.missed)
-                raise QuorumNotMet("write", 0, terms.w, f"down: {gone}")
-        names, needed = preference.names, preference.quorums(terms.w)
-        write = self.bodies.write_id(attempt) if condition is None else asked.write
-        draft = await self.contents.receive(upload, found, names, needed, write)
+        write = self.bodies.write_id(attempt) if asked is None else asked.write
+        raw, ring = key.encode(), self.view.layout
+        received = await self.contents.receive(upload, found, raw, terms, write)
         try:
-            if upload.body.length is None:
-                await self._require_room(found, key, upload, draft.size, attempt)
+            if has_limit and length is None:
+                await self._require_room(found, key, upload, received.draft.size, attempt)
             # The ring or the bucket may have changed while the body arrived.
             before, found = found, self._latest_of(found)
-            if self.view.revision != revision or found is not before:
+            if found is not before or self.view.layout is not ring:
                 terms = self.terms(found, options, "write")
             order = WriteOrder(
                 bucket_id=found.bucket_id,
                 key=raw,
-                draft=draft,
+                draft=received.draft,
                 context=context,
                 terms=terms,
                 attempt=attempt,
                 left=left,
             )
-            if condition is None:
-                written = await self._store(found, key, order)
+            if asked is not None:
+                written = await to_the_end(self.conditional.write(asked, received.draft))
+            elif _keeps_versions(found, key):
+                written = await self.version_writer.store(found, key, order)
             else:
-                written = await to_the_end(self.conditional.write(asked, draft))
-            if written.is_repeated:
-                self.bodies.discard(names, draft)  # The earlier try has stored its own chunks.
+                written = await self.writer.write(order)
         except BaseException:
-            self.bodies.discard(names, draft)
+            self.bodies.discard(received)
             raise
+        if written.is_repeated:
+            self.bodies.discard(received)  # The earlier try has stored its own chunks.
         await self.closing.require_open(found)
         return written
 
@@ -418,7 +417,9 @@ class Coordinator:
         if version_id or not _keeps_versions(found, key):
             return await self._delete(order)
         write = self.bodies.write_id(attempt)
-        return await self._store(found, key, attrs.evolve(order, draft=make_delete_marker(write)))
+        return await self.version_writer.store(
+            found, key, attrs.evolve(order, draft=make_delete_marker(write))
+        )
 
     async def _delete(self, order: WriteOrder) -> WriteResult:
         """Delete what a record shows, or the versions that the order's context has seen."""
@@ -432,12 +433,6 @@ class Coordinator:
             order = attrs.evolve(order, context=shown)
         return await self.writer.write(order)
 
-    async def _store(self, bucket: Bucket, key: str, order: WriteOrder) -> WriteResult:
-        """Store a new version of a file."""
-        if _keeps_versions(bucket, key):
-            return await self.version_writer.store(bucket, key, order)
-        return await self.writer.write(order)
-
     async def get(
         self, bucket: str, key: str, *, options: RequestOptions, version_id: str = ""
     ) -> ReadResult:
@@ -447,48 +442,19 @@ class Coordinator:
         `version_id`. Raises `NoSuchBucket` and `QuorumNotMet`.
         """
         found, terms = await self._resolve_request(bucket, options, "read")
+        if not version_id and _keeps_versions(found, key):
+            return await self._get_newest(found, key, terms, options)
+        place = (found.bucket_id, (record_key(key, version_id) if version_id else key).encode())
         grace = self.repairer.grace
         since = grace.enter()
         try:
-            if version_id or not _keeps_versions(found, key):
-                return await self._read_record(found, key, terms, since, version_id)
-            while True:
-                newest, nodes = await self.versions.newest(found, terms, key, full=True)
-                if newest is None:
-                    return _without_marker(await self._read_record(found, key, terms, since, NULL))
-                version = _as_shown(newest.version)
-                if not version.stripped:
-                    return ReadResult(
-                        bucket=found,
-                        key=key,
-                        coordinator=self.name,
-                        replicas=nodes,
-                        record=Record({}, (version,)),
-                        clocks={},
-                        version_id=newest.id,
-                    )
-                result = await self._read_record(found, key, terms, since, newest.id)
-                if result.record.siblings():
-                    return _without_marker(result)
-                # Somebody has deleted this version in the meantime, so look for the next one.
+            answers = await self.reader.read(*place, terms, True)
+            if not answers.are_equal or self.view.second_ring is not None:
+                await self._bring_up_to_date(place, answers, terms, since)
         finally:
             grace.leave(since)
-
-    async def _read_record(
-        self, bucket: Bucket, key: str, terms: QuorumOptions, since: int, version_id: str
-    ) -> ReadResult:
-        """Read the record of a version, or of the file itself if `version_id` is empty."""
-        raw = record_key(key, version_id or NULL).encode()
-        answers = await self.reader.read(bucket.bucket_id, raw, terms, True)
-        are_equal, place = answers.are_equal, (bucket.bucket_id, raw)
-        if terms.is_exact and not (are_equal and self.view.second_ring is None):
-            record, copies = answers.record, answers.records
-            sent = await self.write_back.confirm(place, record, copies, terms, since)
-            are_equal = all(n in sent or c.has_same_versions(record) for n, c in copies.items())
-        if not are_equal:
-            self.repairer.repair(*place, answers, terms, since)
         return ReadResult(
-            bucket=bucket,
+            bucket=found,
             key=key,
             coordinator=self.name,
             replicas=answers.replicas,
@@ -496,6 +462,38 @@ class Coordinator:
             clocks={name: record.context for name, record in answers.records.items()},
             version_id=version_id,
         )
+
+    async def _bring_up_to_date(
+        self, place: tuple[bytes, bytes], answers: ReplicaAnswers, terms: QuorumOptions, since: int
+    ) -> None:
+        """Send what a read has found to owners that lack it. Wait only for a needed majority."""
+        record, copies, sent = answers.record, answers.records, tuple[str, ...]()
+        if terms.is_exact:
+            sent = await self.write_back.confirm(place, record, copies, terms, since)
+        if not all(name in sent or c.has_same_versions(record) for name, c in copies.items()):
+            self.repairer.repair(*place, answers, terms, since)
+
+    async def _get_newest(
+        self, bucket: Bucket, key: str, terms: QuorumOptions, options: RequestOptions
+    ) -> ReadResult:
+        """Read the current version of a file in a bucket that keeps all versions."""
+        while True:
+            newest, nodes = await self.versions.newest(bucket, terms, key, full=True)
+            if newest is not None and not (version := _as_shown(newest.version)).stripped:
+                return ReadResult(
+                    bucket=bucket,
+                    key=key,
+                    coordinator=self.name,
+                    replicas=nodes,
+                    record=Record({}, (version,)),
+                    clocks={},
+                    version_id=newest.id,
+                )
+            version_id = NULL if newest is None else newest.id
+            found = await self.get(bucket.name, key, options=options, version_id=version_id)
+            if newest is None or found.record.siblings():
+                return _without_marker(found)
+            # Somebody has deleted this version in the meantime, so look for the next one.
 
     def stream(
         self,
@@ -613,7 +611,8 @@ class Coordinator:
         self, bucket: str, options: RequestOptions, operation: str
     ) -> tuple[Bucket, QuorumOptions]:
         """Find the bucket and the replication options of a request."""
-        self._require_joined()
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
         found = await self.buckets.find(bucket)
         return found, self.terms(found, options, operation)
 

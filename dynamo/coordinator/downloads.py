@@ -23,11 +23,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
+from dynamo.asking.poll import Inquiry
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
-from dynamo.coordinator.node_inquiry import NodeInquiry
 from dynamo.errors import MissingChunks
 from dynamo.interfaces import Replica
-from dynamo.replica.timeout_queue import TimeoutQueue
 from dynamo.wire.peer_messages import ChunksKeep, ChunksReply
 
 KEEP_S = 300.0
@@ -116,17 +116,11 @@ class ChunkSource:
         A node that was silent is asked last for later chunks. Raises `MissingChunks`.
         """
         holders = self._holders
-        inquiry = NodeInquiry(
-            lambda name: holders[name].read_chunk(digest),
-            list(holders),
-            1,
-            self._silence,
-            self._timeout,
-        )
-        await inquiry.start()
-        for name in inquiry.silent:
+        inquiry = Inquiry(lambda n: holders[n].read_chunk(digest), list(holders), 1, self._silence)
+        await inquiry.start(self._timeout)
+        for name in [name for name in holders if name in inquiry.open]:
             holders[name] = holders.pop(name)
-        for data in inquiry.replies.values():
+        for data in inquiry.answers.values():
             return data
         raise MissingChunks((digest,))
 

@@ -31,7 +31,7 @@ from dynamo.errors import (
     StorageFull,
 )
 from dynamo.interfaces import ClusterView, SpokenVersions
-from dynamo.wire.first_release import Coordinate, CoordinateReply
+from dynamo.wire.first_release import Coordinate, CoordinateReply, FirstDraft
 from dynamo.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
 
 FORWARD_S = 2.0
@@ -56,7 +56,7 @@ def has_later_fields(order: WriteOrder) -> bool:
     draft = order.draft
     if draft is None:
         return False
-    is_later = draft.notes or draft.sizes or draft.changes or ENCRYPTED in draft.meta
+    is_later = draft.notes or draft.sizes or draft.stamp or ENCRYPTED in draft.meta
     return bool(is_later) or b"\0" in order.key
 
 
@@ -143,7 +143,7 @@ def _coordinate(order: WriteOrder, stamp: int) -> Coordinate:
     return Coordinate(
         order.bucket_id,
         order.key,
-        order.draft,
+        None if order.draft is None else FirstDraft.of(order.draft),
         None if order.context is None else dict(order.context),
         terms.n,
         terms.w,

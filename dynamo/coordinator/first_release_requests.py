@@ -53,7 +53,7 @@ class FirstReleaseRequests:
             WriteOrder(
                 bucket_id=op.bucket_id,
                 key=op.key,
-                draft=op.draft,
+                draft=None if op.draft is None else op.draft.draft(),
                 context=op.context,
                 terms=terms,
                 after=op.stamp,

@@ -23,17 +23,20 @@ class PreferenceCache:
 
     _revision: int = -1
     _known: dict[tuple[int, int, bool], PreferenceList] = attrs.field(factory=dict)
+    _by_ranking: dict[object, PreferenceList] = attrs.field(factory=dict)
+    """In a small cluster, many partitions have the same list."""
 
     def preference_list(self, bucket_id: bytes, key: bytes, n: int, strict: bool) -> PreferenceList:
         """Return the preference list of a key for `n` copies.
 
         If the ring has fewer members than that, the list has as many owners as there are members.
         """
-        ring = self.view.ring
-        if self.view.revision != self._revision:
-            self._revision = self.view.revision
+        view, ring = self.view, self.view.ring
+        if view.revision != self._revision:
+            self._revision = view.revision
             self._known.clear()
-            healthy = sum(self.view.is_healthy(member.name) for member in ring.members)
+            self._by_ranking.clear()
+            healthy = sum(view.is_healthy(member.name) for member in ring.members)
             self.is_isolated = healthy < majority(len(ring.members))
         case = (ring.partition(bucket_id, key), n, strict)
         found = self._known.get(case)
@@ -46,6 +49,8 @@ class PreferenceCache:
 
     def _prefer(self, ring: Ring, partition: int, n: int, strict: bool) -> PreferenceList:
         view = self.view
-        return make_preference_list(
-            ring.ranking(partition), n, view.is_healthy, strict, view.is_doubtful
-        )
+        case = (ring.ranking(partition), n, strict)
+        if case not in self._by_ranking:
+            made = make_preference_list(case[0], n, view.is_healthy, strict, view.is_doubtful)
+            self._by_ranking[case] = made
+        return self._by_ranking[case]

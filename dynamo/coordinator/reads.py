@@ -16,22 +16,24 @@ with its disk. Its answer then counts only together with those of the nodes that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S, NodeInquiry
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.requests import QuorumOptions
-from dynamo.core.quorum import NOBODY, ReadTally
+from dynamo.core.quorum import NOBODY, ReadTally, Verdict
+from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.record import Context, Record
-from dynamo.errors import Corrupt, DynamoError, QuorumNotMet
+from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
-from dynamo.replica.timeout_queue import Timeout, TimeoutQueue
 from dynamo.storage.records.background_reads import BegunRead
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire import peer_messages
@@ -45,8 +47,7 @@ LOOK_S = 2.0
 log = make_logger()
 
 
-@attrs.frozen
-class ReplicaAnswers:
+class ReplicaAnswers(NamedTuple):
     """The result of a read."""
 
     record: Record
@@ -55,15 +56,8 @@ class ReplicaAnswers:
     """The nodes whose answers count towards R, in the order of their answers."""
     records: Mapping[str, Record]
     """The record that each node sent."""
-
-    @property
-    def are_equal(self) -> bool:
-        """Return True if no node lacks anything that another one has."""
-        record = self.record
-        for known in self.records.values():
-            if known is not record and not known.has_same_versions(record):
-                return False
-        return True
+    are_equal: bool
+    """True if no node lacks anything that another one has."""
 
 
 @attrs.define(eq=False)
@@ -95,14 +89,14 @@ class ReadCoordinator:
         `QuorumNotMet`.
         """
         read = QuorumRead(self, bucket_id, key, terms)
-        await read.run()
-        counted, records = read.tally.counted(), read.tally.records
-        record = read.tally.merged(terms.keeps_latest)
-        if full and any(v.stripped for v in record.versions):
-            # Late answers still change the tally while bytes are fetched. Keep what was merged.
-            records = dict(records)
-            record = await self._fill(bucket_id, key, record, read, terms)
-        return ReplicaAnswers(record, counted, records)
+        await read.start()
+        found = read.result()
+        for version in found.record.versions if full else ():
+            if version.stripped:
+                record = await self._fill(bucket_id, key, found.record, read, terms)
+                are_equal = found.are_equal and record.has_same_versions(found.record)
+                return found._replace(record=record, are_equal=are_equal)
+        return found
 
     async def read_stripped(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:
         """Ask R replicas for a key and merge their records, without the contents of its versions.
@@ -110,8 +104,8 @@ class ReadCoordinator:
         Raises `QuorumNotMet`.
         """
         read = QuorumRead(self, bucket_id, key, terms, with_bytes=False)
-        await read.run()
-        return read.tally.merged(terms.keeps_latest)
+        await read.start()
+        return read.result().record
 
     async def read_versions(
         self, bucket_id: bytes, key: bytes, terms: QuorumOptions
@@ -122,15 +116,8 @@ class ReadCoordinator:
         quorum, raise `QuorumNotMet` if too few answers count.
         """
         read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
-        try:
-            await read.run()
-        except QuorumNotMet:
-            if terms.strict:
-                raise
-        tally = read.tally
-        return ReplicaAnswers(
-            tally.merged(terms.keeps_latest), tally.counted(), dict(tally.records)
-        )
+        await read.start()
+        return read.result(needs_quorum=terms.strict)
 
     async def shown_context(
         self, bucket_id: bytes, key: bytes, terms: QuorumOptions
@@ -143,14 +130,11 @@ class ReadCoordinator:
         """
         terms = attrs.evolve(terms, timeout=min(terms.timeout, LOOK_S))
         read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
-        try:
-            await read.run()
-            # If a record was lost, its context is too. The node that gives the dot knows that.
-            return read.tally.merged(terms.keeps_latest).context or None
-        except QuorumNotMet:
-            if terms.strict:
-                raise
+        await read.start()
+        if read.tally.verdict != "won" and not terms.strict:
             return None
+        # If a record was lost, its context is too. The node that gives the dot knows that.
+        return read.result().record.context or None
 
     async def _fill(
         self, bucket_id: bytes, key: bytes, record: Record, read: QuorumRead, terms: QuorumOptions
@@ -167,24 +151,24 @@ class ReadCoordinator:
         until = self.clock.seconds() + terms.timeout
         while lacking := {v.id for v in record.siblings() if v.stripped}:
             names = [n for n in names if n not in known or _has_any(known[n], lacking)]
-            inquiry = NodeInquiry(ask, names, 1, self.lateness, until - self.clock.seconds())
-            await inquiry.start()
-            if not inquiry.replies:
+            inquiry = Inquiry(ask, names, 1, self.lateness)
+            await inquiry.start(until - self.clock.seconds())
+            if not inquiry.answers:
                 why = str(inquiry.error or "no replica could send the file's bytes")
                 raise QuorumNotMet("read", 0, 1, why)
-            for name, reply in inquiry.replies.items():
+            for name, reply in inquiry.answers.items():
                 assert isinstance(reply, peer_messages.ReadReply)
                 names.remove(name)
                 record = record.merge(reply.record, latest=terms.keeps_latest)
         return record.newest() if terms.keeps_latest else record
 
 
-class QuorumRead:
+class QuorumRead(Poll[str, PeerReply]):
     """A read in progress: the nodes to ask, and the answers so far.
 
-    `done` fires when the answers of R replicas count, and fails with `QuorumNotMet` when that can
-    no longer happen. Without `with_bytes`, no replica sends the contents of files. `replaces` is
-    explained at `peer_messages.Read`.
+    It ends when the answers of R replicas count, or when that can no longer happen. Without
+    `with_bytes`, no replica sends the contents of files. `replaces` is explained at
+    `peer_messages.Read`.
     """
 
     def __init__(
@@ -197,68 +181,72 @@ class QuorumRead:
         with_bytes: bool = True,
         replaces: bool = False,
     ) -> None:
-        self._reader = reader
-        self._bucket_id = bucket_id
-        self._key = key
-        self._terms = terms
-        self._replaces = replaces
-        view = reader.view
+        Poll.__init__(self, reader.clock, reader.lateness)
+        self._reader, self._place = reader, (bucket_id, key)
+        self._terms, self._replaces = terms, replaces
         preference = reader.preferences.preference_list(bucket_id, key, terms.n, terms.strict)
-        names = [t.name for t in preference.targets]
-        # The first node that is asked sends the contents.
-        first = names[0] if names and terms.r > 1 and reader.records.preloader.is_needed else ""
-        waits = bool(reader.members_awaited(bucket_id, key, terms.strict))
-        cost = _costs(view, first, waits, preference.owners[terms.kept :])
-        if preference.all_healthy:
-            fallbacks, well = NOBODY, len(names)
-            names.sort(key=cost)
-        else:
+        self._order = names = self._cheapest_first(preference)
+        self._gone: list[str] = []
+        """Owners that seem to be down. They are asked last: a late answer is better than none."""
+        fallbacks, self._at_once = NOBODY, terms.r
+        if not preference.all_healthy:
+            is_healthy = reader.view.is_healthy
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
-            well = sum(name not in fallbacks and view.is_healthy(name) for name in names)
-            # Healthy owners first, fallbacks last. Equal nodes stay in ring order.
-            names.sort(key=lambda n: (n in fallbacks, not view.is_healthy(n), cost(n)))
-        self._order = names
-        # Owners that seem to be down are asked last. A late answer is better than none.
-        self._gone = [o for o in preference.owners if o not in names]
+            # Healthy owners first, fallbacks last. Equal nodes stay in their order.
+            names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
+            self._gone = [owner for owner in preference.owners if owner not in names]
+            if sum(name not in fallbacks and is_healthy(name) for name in names) < terms.r:
+                self._at_once = max(len(names), terms.r)
         self._all = (*names, *self._gone)
-        self._at_once = terms.r if well >= terms.r else len(names)
         self._have_bytes = not with_bytes
         """True if no further replica has to send the contents."""
         self._begun: BegunRead | None = None
         """The read of this node's own copy while its disk is at work."""
-        self._timer: IDelayedCall | Timeout | None = None
-        self._deadline = 0.0
+        self._verdict: Verdict = "pending"
         self.tally = ReadTally(
             terms.r,
+            open=self.open,
             spare=len(self._all),
             unasked=len(names),
             fallbacks=fallbacks,
             gone=frozenset(self._gone) if self._gone else NOBODY,
         )
-        self.done: Deferred[None] = Deferred()
 
-    async def run(self) -> None:
-        """Ask replicas until the answers of R of them count. Raises `QuorumNotMet`."""
-        self.start()
-        await self.done
+    def _cheapest_first(self, preference: PreferenceList) -> list[str]:
+        """Return the targets in the order of what it costs to ask them.
 
-    def start(self) -> None:
-        """Ask the first replicas. That may be enough already, as with R=1 and a copy on this
-        node."""
-        for _ in range(max(self._at_once, self._terms.r)):
-            self._ask_next()
-        self._judge()
-        # This node's own answer may not count alone, and nobody else may have been asked yet.
-        while not self.done.called and not self.tally.open and self._ask_next():
-            self._judge()
-        if self.done.called:
-            return
-        clock = self._reader.clock
-        self._deadline = clock.seconds() + self._terms.timeout
-        if self._terms.timeout < ASK_NEXT_AFTER_S:
-            self._timer = clock.callLater(self._terms.timeout, self._late)
-        else:
-            self._timer = self._reader.lateness.start_timeout(self._late)
+        This node's own record costs nothing, unless it counts only together with others. A request
+        that joins a waiting batch costs little. Nodes whose copies do not stay come last, because
+        they may lack the file (`QuorumOptions.kept`).
+        """
+        view, terms, costs = self._reader.view, self._terms, {}
+        for name in preference.names_in_ring:
+            if name in preference.owners[terms.kept :]:
+                costs[name] = 4
+            elif name == view.name:
+                costs[name] = 3 if self._members_awaited() else 0
+            else:
+                costs[name] = 2 - view.replica(name).is_batching
+        if costs and terms.r > 1 and self._reader.records.preloader.is_needed:
+            costs[preference.names_in_ring[0]] = 0  # The node that is asked first sends the bytes.
+        return sorted(costs, key=costs.__getitem__)
+
+    def start(self) -> Deferred[None]:
+        """Ask the first replicas, and `wait` for them."""
+        for _ in range(self._at_once):
+            self.ask_next()
+        return self.wait(self._terms.timeout)
+
+    def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
+        """Return what the read has found. Raises `QuorumNotMet` if too few answers count."""
+        tally = self.tally
+        counted = tally.counted()
+        if needs_quorum and self._verdict != "won":
+            raise QuorumNotMet("read", len(counted), tally.needed, tally.fault_summary())
+        record, are_equal = tally.merged(self._terms.keeps_latest), True
+        for known in tally.records.values():
+            are_equal = are_equal and (known is record or known.has_same_versions(record))
+        return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
 
     def chunk_holders(self) -> list[str]:
         """Return the nodes that may have the bytes of a version, those that answered first."""
@@ -280,7 +268,7 @@ class QuorumRead:
                 else:
                     self._ask(name)
 
-    def _ask_next(self) -> bool:
+    def ask_next(self) -> bool:
         """Ask one more node. Return False if there is none left.
 
         A node goes first if an earlier answer counts only together with its answer.
@@ -303,14 +291,10 @@ class QuorumRead:
         return True
 
     def _ask(self, name: str) -> None:
-        self.tally.add_question(name)
         # Only the first replica is asked for the bytes, the others only for their versions.
         full, self._have_bytes = not self._have_bytes, True
-        read = peer_messages.Read(
-            self._bucket_id, self._key, full, self._terms.strict, self._replaces
-        )
-        asked = self._reader.view.replica(name).call(read)
-        asked.addBoth(self._answered, name)
+        read = peer_messages.Read(*self._place, full, self._terms.strict, self._replaces)
+        self.ask(name, self._reader.view.replica(name).call(read))
 
     def _ask_here(self, name: str) -> None:
         """Read this node's own record. If the disk is slow, another thread reads it first.
@@ -319,24 +303,24 @@ class QuorumRead:
         """
         full, records = not self._have_bytes, self._reader.records
         if full and self._terms.r > 1 and not self._replaces:
-            begun = records.background_reads.begin(self._bucket_id, self._key)
+            begun = records.background_reads.begin(*self._place)
             # If this copy counts only together with others, they have to be asked at once.
             if begun is not None and not self._members_awaited():
                 self._begun, self._have_bytes = begun, True
-                self.tally.add_question(name)
+                self.open.add(name)
                 return
-        if not records.must_load(self._bucket_id, self._key, whole=full):
+        if not records.must_load(*self._place, whole=full):
             self._read_here(name, full)
             return
         self._have_bytes = True
-        self.tally.add_question(name)
-        loaded = records.load([(self._bucket_id, self._key)], whole=full)
-        loaded.addCallback(lambda _: self._loaded(name, full)).addErrback(_unexpected)
+        self.open.add(name)
+        loaded = records.load([self._place], whole=full)
+        loaded.addCallback(lambda _: self._loaded(name, full)).addErrback(_not_loaded)
 
     def _finish_begun(self) -> None:
         """Use this node's own copy, whose body the disk was reading meanwhile."""
         begun, self._begun = self._begun, None
-        if begun is None:
+        if begun is None or self.is_over:
             return
         name = self._reader.view.name
         try:
@@ -345,135 +329,69 @@ class QuorumRead:
             # An ordinary read finds what has replaced the body, or reports the damage.
             self._read_here(name, True)
         else:
-            self._add_own(name, True, record)
+            self._have_bytes = bool(record.versions)
+            self.tally.add_answer(name, record)
 
     def _loaded(self, name: str, full: bool) -> None:
-        if not self.done.called:
+        if not self.is_over:
             self._read_here(name, full)
-            self._go_on()
+            self.go_on()
 
     def _read_here(self, name: str, full: bool) -> None:
         records = self._reader.records
         try:
             if self._replaces:
-                record, _ = records.read_replaced(self._bucket_id, self._key, whole=full)
+                record, _ = records.read_replaced(*self._place, whole=full)
             else:
-                record = records.read(self._bucket_id, self._key, whole=full)
+                record = records.read(*self._place, whole=full)
         except Corrupt as error:
             self.tally.add_fault(name, str(error))
             self._have_bytes = self._have_bytes and not full
             if name not in self.tally.aside:
-                self._ask_next()
+                self.ask_next()
             return
-        self._add_own(name, full, record, self._members_awaited())
-
-    def _members_awaited(self) -> tuple[str, ...]:
-        return self._reader.members_awaited(self._bucket_id, self._key, self._terms.strict)
-
-    def _add_own(
-        self, name: str, full: bool, record: Record, awaiting: tuple[str, ...] = ()
-    ) -> None:
-        """Take this node's own record into account, like the answer of another node."""
         if full:
             self._have_bytes = bool(record.versions)
+        awaiting = self._members_awaited()
         self.tally.add_answer(name, record, awaiting)
-        self._ask_aside(awaiting)
+        if awaiting:
+            self._ask_aside(awaiting)
 
-    def _answered(self, reply: PeerReply | Failure, name: str) -> None:
-        try:
-            if self._begun is not None and not self.done.called:
-                self._finish_begun()
-            if isinstance(reply, Failure):
-                self._failed(reply, name)
-                return
-            assert isinstance(reply, peer_messages.ReadReply)
-            self._reader.counted("read", "ok")
-            self.tally.add_answer(name, reply.record, reply.awaiting)
-            if reply.awaiting and not self.done.called:
-                self._ask_aside(reply.awaiting)
-            self._go_on()
-        except Exception:
-            # An errback for this would cost time with every answer.
-            _unexpected(Failure())
+    def _members_awaited(self) -> tuple[str, ...]:
+        return self._reader.members_awaited(*self._place, self._terms.strict)
 
-    def _go_on(self) -> None:
-        """Ask another node if the answers so far are not enough and no other is on its way."""
-        if self._judge() or self.tally.open:
-            return
-        self._ask_next()
-        self._judge()
-
-    def _failed(self, failure: Failure, name: str) -> None:
-        failure.trap(DynamoError, CancelledError)
-        self._reader.counted("read", "failed")
-        self.tally.add_fault(name, failure.getErrorMessage())
-        if not self.done.called:
-            self._ask_next()
-            self._judge()
-
-    def _late(self) -> None:
-        """Ask another node because some are silent, or fail at the deadline."""
+    def note_answer(self, name: str, answer: PeerReply) -> None:
+        assert isinstance(answer, peer_messages.ReadReply)
         if self._begun is not None:
             self._finish_begun()
-            if self._judge():
-                return
-        left = self._deadline - self._reader.clock.seconds()
-        if left <= 0:
-            self._judge(final=True)
-            return
+        self._reader.counted("read", "ok")
+        self.tally.add_answer(name, answer.record, answer.awaiting)
+        if answer.awaiting and not self.is_over:
+            self._ask_aside(answer.awaiting)
+
+    def note_error(self, name: str, error: BaseException) -> None:
+        self._finish_begun()
+        self._reader.counted("read", "failed")
+        self.tally.add_fault(name, str(error))
+        Poll.note_error(self, name, error)
+
+    def note_silence(self, left_s: float) -> float:
+        self._finish_begun()
+        if self.is_enough():
+            return ASK_NEXT_AFTER_S
         self._reader.counted("read", "late")
-        self.tally.patient = left > self._terms.timeout - PATIENCE_S
-        self._ask_next()
-        if not self._judge():
-            self._timer = self._reader.clock.callLater(min(ASK_NEXT_AFTER_S, left), self._late)
+        self.tally.patient = left_s > self._terms.timeout - PATIENCE_S
+        return Poll.note_silence(self, left_s)
 
-    def _judge(self, final: bool = False) -> bool:
-        """Fire `done` if the read has succeeded, or can no longer succeed.
-
-        `final` is true at the deadline. Return True if `done` has fired.
-        """
-        verdict = self.tally.verdict
-        if self.done.called or (verdict == "pending" and not final):
-            return self.done.called
-        timer, self._timer = self._timer, None
-        if timer is not None and timer.active():
-            timer.cancel()
-        if verdict == "won":
-            self.done.callback(None)
-        else:
-            counted = len(self.tally.counted())
-            self.done.errback(
-                QuorumNotMet("read", counted, self.tally.needed, self.tally.fault_summary())
-            )
-        return True
+    def is_enough(self) -> bool:
+        self._verdict = self.tally.verdict
+        return self._verdict != "pending"
 
 
-def _costs(
-    view: ClusterView, first: str, waits: bool, surplus: Sequence[str]
-) -> Callable[[str], int]:
-    """Return a function that says how much it costs to ask a node. The node `first` costs nothing.
-
-    This node's own record costs nothing either, unless it counts only together with others, which
-    `waits` says. A request that joins a waiting batch costs little. The nodes in `surplus` come
-    last, because they may lack the file (`QuorumOptions.kept`).
-    """
-
-    def cost(name: str) -> int:
-        if name == first:
-            return 0
-        if name in surplus:
-            return 4
-        if name == view.name:
-            return 3 if waits else 0
-        return 2 - view.replica(name).is_batching
-
-    return cost
-
-
-def _unexpected(failure: Failure) -> None:
+def _not_loaded(failure: Failure) -> None:
     log.failure(
-        "A bug in this program stopped the handling of a replica's answer to a read. The read may "
-        "fail with a time-out",
+        "A bug in this program stopped the read of this node's own copy. The read may fail with a "
+        "time-out",
         failure=failure,
     )
 

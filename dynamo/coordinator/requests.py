@@ -22,12 +22,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.replication import ReplicaFanOut, ReplicaWrite
 from dynamo.core.quorum import majority
+from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.documents import Documents
 from dynamo.core.versions.file_versions import FileVersion
-from dynamo.core.versions.record import Context, Draft, Record, Version
+from dynamo.core.versions.record import Context, Record, Version
 from dynamo.errors import BadRequest, DynamoError, NotReady, QuorumNotMet, Replaced
 
 SOON_S = 2.0
@@ -211,6 +211,13 @@ def require_client(left: Callable[[], bool]) -> None:
         )
 
 
+def require_reachable(preference: PreferenceList, w: int) -> None:
+    """Raise `QuorumNotMet` if so many nodes are down that `w` of them cannot store a write."""
+    for half in preference.by_ring:
+        if len(half.targets) < min(w, len(half.owners)) and not half.more_fallbacks:
+            raise QuorumNotMet("write", 0, w, f"down: {', '.join(half.missed)}")
+
+
 def to_the_end(work: Coroutine[Any, Any, T]) -> Deferred[T]:
     """Return a Deferred for the result of `work`, which goes on if the Deferred is cancelled.
 
@@ -359,7 +366,7 @@ class WriteOrder:
 
     bucket_id: bytes
     key: bytes
-    draft: Draft | None
+    draft: Version | None
     """The version to store, None for a delete."""
     context: Context | None
     """The versions that the client has seen, and that the write replaces. None means all that the
@@ -380,38 +387,21 @@ class WriteOrder:
             return self.draft.write
         return b"" if self.attempt is None else self.attempt.write
 
-    def replica_write(self, record: Record, *, stored: bool) -> ReplicaWrite:
-        """Return the record as the replicas get it.
+    def result(self, record: Record, acks: Mapping[str, Context], node: str) -> WriteResult:
+        """Return the answer for the client when the nodes in `acks` have stored `record`.
 
-        `stored` is True if this node has it on disk already.
-        """
-        terms = self.terms
-        return ReplicaWrite(
-            bucket_id=self.bucket_id,
-            key=self.key,
-            record=record,
-            w=terms.w,
-            strict=terms.strict,
-            latest=terms.keeps_latest,
-            timeout=terms.timeout,
-            stored=stored,
-        )
-
-    def result(self, spread: ReplicaFanOut, record: Record, node: str) -> WriteResult:
-        """Return the answer for the client. `node` is the node that gave the version its dot.
-
-        Raises `Replaced` if this write was done before and a newer one has replaced it.
+        `node` is the node that gave the version its dot. Raises `Replaced` if this write was done
+        before and a newer one has replaced it.
         """
         made: Version | None = None
         if self.draft is not None:
             made = record.version_of(self.draft.write)
             # A change of notes may have been joined to another state of the same version.
-            if made is None and not self.draft.changes:
+            if made is None and not self.draft.stamp:
                 raise Replaced
-        acks = {name: dict(context) for name, context in spread.acks.items()}
         return WriteResult(
             coordinator=node,
-            clocks=acks,
+            clocks=dict(acks),
             replicas=tuple(acks),
             context=record.context,
             version=made,

@@ -20,11 +20,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S, NodeInquiry
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.core.quorum import majority
 from dynamo.errors import QuorumNotMet
 from dynamo.interfaces import ClusterView
-from dynamo.replica.timeout_queue import TimeoutQueue
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.wire.peer_messages import (
     STAMP_UNKNOWN,
@@ -177,18 +177,17 @@ class StampInquiries:
             audience.names,
             key=lambda name: (not view.is_healthy(name), not view.replica(name).is_batching),
         )
-        inquiry = NodeInquiry(
+        inquiry = Inquiry(
             lambda name: view.replica(name).call_when_sent(StampRead, message.send),
             names,
             audience.needed,
             self.lateness,
-            patience,
         )
-        await inquiry.start()
-        if audience.strict and len(inquiry.replies) < audience.needed:
+        await inquiry.start(patience)
+        if audience.strict and len(inquiry.answers) < audience.needed:
             why = str(inquiry.error or "no answer")
-            raise QuorumNotMet("write", len(inquiry.replies), audience.needed, why)
-        return list(inquiry.replies.values())
+            raise QuorumNotMet("write", len(inquiry.answers), audience.needed, why)
+        return list(inquiry.answers.values())
 
 
 def _answers_in(reply: PeerReply, count: int) -> Sequence[StampAnswer]:

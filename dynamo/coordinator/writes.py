@@ -19,24 +19,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
 from functools import partial
-from typing import NamedTuple
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
-from twisted.python.failure import Failure
 
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.client_retries import ClientRetries
 from dynamo.coordinator.first_release import (
     forward_or_reserve,
     has_later_fields,
     require_later_release,
 )
-from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S, NodeInquiry
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.reads import ReadCoordinator
 from dynamo.coordinator.replication import ReplicaFanOut, ReplicationContext
-from dynamo.coordinator.requests import Attempt, WriteOrder, WriteResult, require_client
+from dynamo.coordinator.requests import (
+    Attempt,
+    WriteOrder,
+    WriteResult,
+    require_client,
+    require_reachable,
+)
 from dynamo.coordinator.stamp_inquiries import StampInquiries, find_audience
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions import isolated_writes
@@ -52,7 +56,6 @@ from dynamo.errors import (
     StorageFull,
 )
 from dynamo.log import make_logger
-from dynamo.replica.timeout_queue import TimeoutQueue
 from dynamo.storage.state.dot_reservations import Disowned, DotReserver
 from dynamo.wire import peer_messages
 from dynamo.wire.peer_messages import Reserve, ReserveReply
@@ -68,15 +71,6 @@ log = make_logger()
 
 class OtherTryStored(Exception):
     """Another try of a request that the client repeats was stored already."""
-
-
-class _StoredWrite(NamedTuple):
-    """A write that this node has on disk, after the other replicas have answered."""
-
-    spread: ReplicaFanOut
-    record: Record
-    failure: Failure | None
-    """The reason why too few replicas have acknowledged, or None."""
 
 
 @attrs.define(eq=False)
@@ -119,34 +113,37 @@ class WriteCoordinator:
         Raises `QuorumNotMet`, or `StorageFull` if full disks are the reason. Raises `Replaced` if
         the client repeats a write that a newer one has replaced.
         """
-        since = self.replication.grace.enter()
-        try:
-            return await self._write(order, since)
-        finally:
-            self.replication.grace.leave(since)
-
-    async def _write(self, order: WriteOrder, since: int) -> WriteResult:
-        terms = order.terms
+        replication, terms = self.replication, order.terms
         if has_later_fields(order):
-            await require_later_release(self.replication.view.protocol, "this kind of file")
-        preference = self.preferences.preference_list(
-            order.bucket_id, order.key, terms.n, terms.strict
-        )
-        if self.preferences.is_isolated or order.bucket_id in self.doubtful_buckets:
-            # The others may have deleted the bucket and made it again, or an earlier deletion may
-            # arrive late.
-            order = self._mark_isolated(order)
-        if order.attempt is not None and not order.attempt.first:
-            answer = await self.retries.earlier_answer(order, preference, since)
-            if answer is not None:
-                return answer
+            await require_later_release(replication.view.protocol, "this kind of file")
+        since = replication.grace.enter()
         try:
-            return await self._carry_out(order, preference, since)
+            place = (order.bucket_id, order.key)
+            preference = self.preferences.preference_list(*place, terms.n, terms.strict)
+            if order.draft is not None and not (
+                preference.all_healthy and len(preference.by_ring) == 1
+            ):
+                require_reachable(preference, terms.w)
+            if self.preferences.is_isolated or order.bucket_id in self.doubtful_buckets:
+                # The others may have deleted the bucket and made it again, or an earlier deletion
+                # may arrive late.
+                order = self._mark_isolated(order)
+            if order.attempt is not None and not order.attempt.first:
+                answer = await self.retries.earlier_answer(order, preference, since)
+                if answer is not None:
+                    return answer
+            stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
+            names = self._nodes_for_dot(order, preference)
+            if names and names[0] == replication.view.name:
+                return await self._store(order, preference, stamp, since, names[1:])
+            return await self._publish(order, preference, stamp, since, names)
         except OtherTryStored:
             answer = await self.retries.earlier_answer(order, preference, since)
             if answer is None:
                 raise NotReady("Another try of this request is being stored. Try again.") from None
             return answer
+        finally:
+            replication.grace.leave(since)
 
     def _mark_isolated(self, order: WriteOrder) -> WriteOrder:
         """Return the order so that its record shows that, and when, its bucket was in doubt."""
@@ -159,25 +156,95 @@ class WriteCoordinator:
         write = isolated_writes.make_write_id(self.replication.view.name, stamp)
         return attrs.evolve(order, attempt=Attempt(write, first=True))
 
-    async def _carry_out(
-        self, order: WriteOrder, preference: PreferenceList, since: int
+    def _nodes_for_dot(self, order: WriteOrder, preference: PreferenceList) -> list[str]:
+        """Return the nodes that may give the version its dot, in the order in which to ask them.
+
+        This node comes first if it is a target, because its own dot costs no message. A write
+        without a context is an exception. It replaces what the node that gives the dot holds, and a
+        fallback may hold nothing. A delete would then report success and delete nothing, so
+        fallbacks come last, and so do nodes whose copies do not stay (`QuorumOptions.kept`).
+        """
+        me, names = self.replication.view.name, list(preference.names_in_ring)
+        blind = preference.owners[order.terms.kept :]
+        if not preference.all_healthy:
+            blind += tuple(target.name for target in preference.targets if target.fallback_for)
+        if blind and order.context is None:
+            names.sort(key=lambda name: (name in blind, name != me))
+        elif me in names:
+            names.remove(me)
+            names.insert(0, me)
+        return names
+
+    async def _store(
+        self,
+        order: WriteOrder,
+        preference: PreferenceList,
+        stamp: int,
+        since: int,
+        others: Sequence[str],
     ) -> WriteResult:
-        """Give the version its dot and store it. Raises `OtherTryStored`."""
-        view = self.replication.view
-        stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
-        refusal: DynamoError | None = None
-        names = self._nodes_for_dot(order, preference)
-        if names and names[0] == view.name:
-            try:
-                stored = await self._store(order, preference, stamp, since)
-            except (StorageFault, Overloaded) as error:
-                refusal = error  # Another node may still be able to give a dot.
-            else:
-                if stored.failure is not None:
-                    stored.failure.raiseException()
-                return order.result(stored.spread, stored.record, view.name)
-            names = names[1:]
-        began = self.clock.seconds()
+        """Store the version here with a dot of this node, and send it to the other replicas.
+
+        If this node's disk does not take it, one of the `others` gives the dot.
+        """
+        replication, terms, place = self.replication, order.terms, (order.bucket_id, order.key)
+        me, spread = replication.view.name, None
+        context, lacked = order.context, self.owners_with_missed_writes(*place)
+        try:
+            # A write without a context replaces all versions, also those that this node has missed.
+            if lacked and (context is None or terms.keeps_latest):
+                known = await self._known_with_others(order, lacked)
+                stamp = max([stamp, *(version.stamp + 1 for version in known.versions)])
+                context = known.context if context is None else context
+            if terms.keeps_latest:
+                stamp = await self._raise_stamp(order, preference, stamp, me)
+            require_client(order.left)
+            stored = replication.records.store_client_write(
+                *place,
+                order.draft,
+                actor=self.reserver.actor(),
+                stamp=stamp,
+                context=context,
+                claims=self.reserver.reservations.claims(place, order.write),
+                latest=terms.keeps_latest,
+                write=order.write,
+                owner=me in preference.all_owners,
+                missed_by=preference.owners_to_hint(me),
+            )
+            # Once on disk, the version has to reach the other replicas, even if the client goes.
+            spread = ReplicaFanOut(replication, place, terms, preference, since)
+            stored.addCallbacks(spread.start, spread.give_up, callbackArgs=(True,))
+            await spread.answered
+        except (StorageFault, Overloaded) as error:
+            if spread is not None and spread.record is not None:
+                raise
+            return await self._publish(order, preference, stamp, since, others, error)
+        assert spread.record is not None
+        return _result(order, spread.record, spread, me)
+
+    async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
+        """Return this node's record merged with those of the owners that may know more."""
+        place, latest = (order.bucket_id, order.key), order.terms.keeps_latest
+        lost = await self._read_from_others(*place, lacked, latest)
+        known = lost.merge(self.replication.records.read(*place, whole=False), latest=latest)
+        if order.attempt is not None and known.has_write(order.write):
+            raise OtherTryStored  # This try would replace the other one.
+        return known
+
+    async def _publish(
+        self,
+        order: WriteOrder,
+        preference: PreferenceList,
+        stamp: int,
+        since: int,
+        names: Sequence[str],
+        refusal: DynamoError | None = None,
+    ) -> WriteResult:
+        """Have one of the nodes in `names` reserve a dot, and send the version to all replicas.
+
+        `refusal` says why this node could not give a dot itself.
+        """
+        view, began = self.replication.view, self.clock.seconds()
         reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
         found = await forward_or_reserve(view, self.clock, order, names, stamp, reserve)
         if isinstance(found, WriteResult):
@@ -187,18 +254,6 @@ class WriteCoordinator:
         if may_be_repeated and reserved.record.may_have_forgotten(stamp):
             # The file remembers only newer writes, and may have forgotten another try of this one.
             raise NotReady("The file was written too often since this request began. Try again.")
-        return await self._publish(order, preference, stamp, since, node, reserved)
-
-    async def _publish(
-        self,
-        order: WriteOrder,
-        preference: PreferenceList,
-        stamp: int,
-        since: int,
-        node: str,
-        reserved: ReserveReply,
-    ) -> WriteResult:
-        """Send the version to all replicas with the dot that `node` has reserved."""
         if order.write in reserved.record.replaced:
             # The reply lacks all versions, also those that are newer than the other try. To publish
             # it would delete them.
@@ -217,103 +272,11 @@ class WriteCoordinator:
             write=order.write,
         )
         check_growth(reserved.record, record)
-        spread = ReplicaFanOut(
-            self.replication, order.replica_write(record, stored=False), preference, since
-        )
-        spread.start()
-        _warn_of_siblings(order, record)
+        place = (order.bucket_id, order.key)
+        spread = ReplicaFanOut(self.replication, place, order.terms, preference, since)
+        spread.start(record)
         await spread.answered
-        return order.result(spread, record, node if reserved.actor else self.replication.view.name)
-
-    def _nodes_for_dot(self, order: WriteOrder, preference: PreferenceList) -> list[str]:
-        """Return the nodes that may give the version its dot, in the order in which to ask them.
-
-        This node comes first if it is a target, because its own dot costs no message. A write
-        without a context is an exception. It replaces what the node that gives the dot holds, and a
-        fallback may hold nothing. A delete would then report success and delete nothing, so
-        fallbacks come last, and so do nodes whose copies do not stay (`QuorumOptions.kept`).
-        """
-        me = self.replication.view.name
-        names = [target.name for target in preference.targets]
-        if order.context is None:
-            blind = [target.name for target in preference.targets if target.fallback_for]
-            blind += preference.owners[order.terms.kept :]
-            if blind:
-                names.sort(key=lambda name: (name in blind, name != me))
-                return names
-        if me in names:
-            names.remove(me)
-            names.insert(0, me)
-        return names
-
-    async def _store(
-        self, order: WriteOrder, preference: PreferenceList, stamp: int, since: int
-    ) -> _StoredWrite:
-        """Store the version here with a dot of this node, and send it to the other replicas.
-
-        Return when enough of them have answered. Raises an error only if nothing was stored here.
-        """
-        replication, terms, place = self.replication, order.terms, (order.bucket_id, order.key)
-        me, grace = replication.view.name, replication.grace
-        context, lacked = order.context, self.owners_with_missed_writes(*place)
-        # A write without a context replaces all versions, also those that this node lost or missed.
-        if lacked and (context is None or terms.keeps_latest):
-            lost = await self._read_from_others(
-                order.bucket_id, order.key, lacked, terms.keeps_latest
-            )
-            mine = replication.records.read(*place, whole=False)
-            known = lost.merge(mine, latest=terms.keeps_latest)
-            if order.attempt is not None and known.has_write(order.write):
-                raise OtherTryStored  # This try would replace the other one.
-            stamp = max([stamp, *(version.stamp + 1 for version in known.versions)])
-            context = known.context if context is None else context
-        if terms.keeps_latest:
-            stamp = await self._raise_stamp(order, preference, stamp, me)
-        require_client(order.left)
-        stored = replication.records.store_client_write(
-            *place,
-            order.draft,
-            actor=self.reserver.actor(),
-            stamp=stamp,
-            context=context,
-            claims=self.reserver.reservations.claims(place, order.write),
-            latest=terms.keeps_latest,
-            write=order.write,
-            owner=preference.owned_by(me),
-            missed_by=preference.owners_to_hint(me),
-        )
-        # From here on the version may be on disk. Then it has to reach the other replicas, even if
-        # the client goes and `done` is cancelled.
-        grace.enter(since)
-        done: Deferred[_StoredWrite] = Deferred()
-        stored.addBoth(self._spread, order, preference, since, done)
-        return await done
-
-    def _spread(
-        self,
-        stored: Record | Failure,
-        order: WriteOrder,
-        preference: PreferenceList,
-        since: int,
-        done: Deferred[_StoredWrite],
-    ) -> None:
-        """Send the stored record to the other replicas, and fire `done` when they have answered."""
-        try:
-            if isinstance(stored, Failure):
-                done.errback(stored)
-                return
-            spread = ReplicaFanOut(
-                self.replication, order.replica_write(stored, stored=True), preference, since
-            )
-            spread.answered.addBoth(
-                lambda outcome: done.callback(_StoredWrite(spread, stored, outcome))
-            )
-            spread.start()
-            _warn_of_siblings(order, stored)
-        except Exception:
-            done.errback(Failure())
-        finally:
-            self.replication.grace.leave(since)
+        return _result(order, record, spread, node if reserved.actor else view.name)
 
     async def _reserve(
         self, order: WriteOrder, names: Sequence[str], stamp: int, refusal: DynamoError | None
@@ -333,11 +296,9 @@ class WriteCoordinator:
         context = None if order.context is None else dict(order.context)
         op = Reserve(order.bucket_id, order.key, write, context, terms.keeps_latest)
         view = self.replication.view
-        inquiry = NodeInquiry(
-            lambda name: view.replica(name).call(op), names, 1, self._lateness, terms.timeout
-        )
-        await inquiry.start()
-        for name, reply in inquiry.replies.items():
+        inquiry = Inquiry(lambda name: view.replica(name).call(op), names, 1, self._lateness)
+        await inquiry.start(terms.timeout)
+        for name, reply in inquiry.answers.items():
             assert isinstance(reply, ReserveReply)
             return name, reply
         error = inquiry.error or refusal
@@ -393,16 +354,15 @@ class WriteCoordinator:
 
         With `whole`, the versions come with their content.
         """
-        calls = []
+        poll = Poll[str, peer_messages.PeerReply](self.clock)
+        op = peer_messages.Read(bucket_id, key, whole)
         for name in lacked:
-            asked = self.replication.view.replica(name).call(
-                peer_messages.Read(bucket_id, key, whole)
-            )
-            calls.append(asked.addTimeout(2 * ASK_NEXT_AFTER_S, self.clock))
+            poll.ask(name, self.replication.view.replica(name).call(op))
+        await poll.wait(2 * ASK_NEXT_AFTER_S)
         known = EMPTY
-        for ok, reply in await DeferredList(calls, consumeErrors=True):
-            if ok and isinstance(reply, peer_messages.ReadReply):
-                known = known.merge(reply.record, latest=latest)
+        for reply in poll.answers.values():
+            assert isinstance(reply, peer_messages.ReadReply)
+            known = known.merge(reply.record, latest=latest)
         return known
 
     async def _raise_stamp(
@@ -427,8 +387,9 @@ class WriteCoordinator:
         return max(stamp, highest + 1)
 
 
-def _warn_of_siblings(order: WriteOrder, record: Record) -> None:
-    """Warn the operator of a file whose clients do not send the context of their last read."""
+def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str) -> WriteResult:
+    """Return the answer for the client. Warn the operator of a file whose clients do not send the
+    context of their last read."""
     if len(record.versions) == VERSIONS_NOTED and order.draft is not None:
         log.warn(
             "The file {key} has {count} concurrent versions. At {limit}, writes that add another "
@@ -437,3 +398,4 @@ def _warn_of_siblings(order: WriteOrder, record: Record) -> None:
             count=VERSIONS_NOTED,
             limit=VERSIONS_MAX,
         )
+    return order.result(record, spread.acks, node)

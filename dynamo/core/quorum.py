@@ -41,7 +41,10 @@ class JointQuorum:
 
     def is_met(self, names: Set[str]) -> bool:
         """Return True if `names` contains enough members of each group."""
-        return all(len(group & names) >= needed for group, needed in self.groups)
+        for group, needed in self.groups:  # noqa: SIM110 - This is much quicker than `all`.
+            if len(group & names) < needed:
+                return False
+        return True
 
     def without(self, name: str) -> JointQuorum:
         """Return what is still needed if `name` is counted already."""
@@ -222,7 +225,7 @@ class ReadTally:
         merged = EMPTY
         for record in self.records.values():
             merged = record if merged is EMPTY else merged.merge(record, latest=latest)
-        return merged.newest() if latest else merged
+        return merged.newest() if latest and len(merged.versions) > 1 else merged
 
     def fault_summary(self) -> str:
         """Return all failures and missing answers as one clause for an error text."""

@@ -234,7 +234,7 @@ class BatchQueue:
 def weight(op: Request) -> int:
     """Return about how many bytes a request has on the wire. Only writes carry much data."""
     if isinstance(op, Coordinate) and op.draft is not None:
-        return 100 + len(op.key) + size_of(Record({}, (op.draft.version("", 0, 0),)))
+        return 100 + len(op.key) + size_of(Record({}, (op.draft.draft(),)))
     if type(op) is Accept:
         return 100 + len(op.proposal.key) + size_of(op.proposal.record)
     return 100 + len(op.key) + size_of(op.record) if isinstance(op, Merge) else 100

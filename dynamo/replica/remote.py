@@ -20,13 +20,13 @@ from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.error import ConnectError, ConnectingCancelledError
 from twisted.python.failure import Failure
 
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
 from dynamo.interfaces import SpokenVersions
 from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.http_client import peer_url, secured_address
 from dynamo.replica.older_peers import SINCE, call_older
-from dynamo.replica.timeout_queue import TimeoutQueue
 from dynamo.wire import control_messages, first_release, node_info, peer_messages, proposal_messages
 from dynamo.wire.member_certificates import certified_name
 from dynamo.wire.node_info import NodeInfo

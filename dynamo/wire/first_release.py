@@ -8,8 +8,32 @@ from __future__ import annotations
 
 from typing import Literal
 
-from dynamo.core.versions.record import Draft, Version
+import msgspec
+
+from dynamo.core.versions.record import Version, make_draft
 from dynamo.wire.control_messages import PeerReply, PeerRequest
+
+
+class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
+    """The fields of a version without a dot, as the first release sends them."""
+
+    write: bytes
+    size: int
+    etag: str
+    content_type: str = ""
+    meta: dict[str, str] = {}
+    body: bytes = b""
+    chunk_size: int = 0
+    chunks: tuple[bytes, ...] = ()
+
+    @classmethod
+    def of(cls, draft: Version) -> FirstDraft:
+        """Return these fields of a draft."""
+        return cls(*(getattr(draft, name) for name in cls.__struct_fields__))
+
+    def draft(self) -> Version:
+        """Return the draft with these fields."""
+        return make_draft(**msgspec.structs.asdict(self))
 
 
 class Coordinate(PeerRequest, frozen=True, array_like=True, tag=3):
@@ -17,7 +41,7 @@ class Coordinate(PeerRequest, frozen=True, array_like=True, tag=3):
 
     bucket_id: bytes
     key: bytes
-    draft: Draft | None
+    draft: FirstDraft | None
     """None for a delete."""
 
     context: dict[str, int] | None

@@ -14,8 +14,8 @@ from tests.support.formats import describe_formats
 
 TABLE = Path(__file__).with_name("formats.txt")
 RELEASED = {
-    "protocol 1": "f795874777f6cd27",
-    "protocol 2": "e4bd81ef551ce0f4",
+    "protocol 1": "8887d0e0db3b8722",
+    "protocol 2": "91f2c37d51adfe1d",
     "format 3": "b6ce3a9a226f5d73",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may

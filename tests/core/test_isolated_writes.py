@@ -9,7 +9,7 @@ from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.documents import make_documents
 from dynamo.core.versions.file_versions import VERSIONING, make_delete_marker
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.core.versions.upload_names import marker, parts_prefix
 
 OLD = Bucket("b").create(1, 1000, BucketProperties())
@@ -19,7 +19,7 @@ VERSIONED = BucketProperties(documents=make_documents({VERSIONING: "Enabled"}))
 
 
 def written(at_ms: int, *, isolated: bool = True, actor: str = "n1", body: bytes = b"x") -> Record:
-    draft = Draft(write=body, size=1, etag="e", body=body)
+    draft = make_draft(write=body, size=1, etag="e", body=body)
     draft = isolated_writes.mark(draft) if isolated else draft
     return Record().put(draft, actor=actor, stamp=at_ms << LOGICAL_BITS)
 

@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.versions.record import EMPTY, Draft, Record
+from dynamo.core.versions.record import EMPTY, Record, make_draft
 from tests.support.examples import examples
 
 NODES = ("a", "b", "c")
@@ -31,7 +31,7 @@ class History:
         held, context = self.held[at], None
         if rng.random() < 0.3:
             context = dict(self.held[rng.choice(NODES)].context)  # The client has read it there.
-        draft = Draft(write=name, size=1, etag=name.decode(), body=name)
+        draft = make_draft(write=name, size=1, etag=name.decode(), body=name)
         newest = max([version.stamp for version in held.versions], default=0)
         stamp = max(10 * number + rng.choice((0, 0, 15)), newest + 1)
         if rng.random() < 0.5:

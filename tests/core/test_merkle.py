@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.repair.merkle import LEAVES_IN_ALL, MASK, TreeShape, fingerprint, update_leaf
 from dynamo.core.ring.ring import Ring, RingMember, position
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 
 SHAPES = st.sampled_from([1, 8, 1024, 4096, 2**15, 2**20]).map(TreeShape.for_partitions)
 KEYS = st.binary(min_size=1, max_size=6)
@@ -153,7 +153,7 @@ WRITES = st.lists(st.tuples(ACTORS, st.booleans(), st.booleans()), min_size=1, m
 def record_of(writes: list[tuple[str, bool, bool]]) -> Record:
     record = Record()
     for number, (actor, deleted, aware) in enumerate(writes):
-        draft = Draft(write=b"%d" % number, size=1, etag="e", body=b"x")
+        draft = make_draft(write=b"%d" % number, size=1, etag="e", body=b"x")
         record = record.put(
             None if deleted else draft, actor=actor, stamp=number, context=None if aware else {}
         )

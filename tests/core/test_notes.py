@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.repair.merkle import fingerprint
 from dynamo.core.versions.documents import Document, make_documents, text_of
-from dynamo.core.versions.record import EMPTY, LOCKS, Draft, Record, Version
+from dynamo.core.versions.record import EMPTY, LOCKS, Record, Version, make_draft
 from dynamo.wire.row_codec import Codec
 
 REPLICAS = ("a", "b", "c")
@@ -26,8 +26,8 @@ STEPS = st.lists(
 )
 
 
-def write(number: int) -> Draft:
-    return Draft(write=b"w%d" % number, size=1, etag=f"e{number}", body=b"x")
+def write(number: int) -> Version:
+    return make_draft(write=b"w%d" % number, size=1, etag=f"e{number}", body=b"x")
 
 
 def play(
@@ -127,7 +127,7 @@ def test_notes_of_a_sibling_can_change_too() -> None:
 
 def test_a_removed_version_keeps_nothing_of_its_content() -> None:
     """Otherwise a removed delete marker would still look like one."""
-    draft = Draft(write=b"w", size=1, etag="e", content_type="text/plain", meta={"a": "b"})
+    draft = make_draft(write=b"w", size=1, etag="e", content_type="text/plain", meta={"a": "b"})
     held = EMPTY.put(draft, actor="b", stamp=1, latest=True)
     for remover in ("a", "c"):
         removal = held.versions[0].removal(b"r", 2)

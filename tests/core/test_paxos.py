@@ -20,7 +20,7 @@ from dynamo.core.layout.paxos import (
     NO_BALLOT,
     AcceptorState,
     Ballot,
-    Proposal,
+    LayoutProposal,
     acceptors,
     given_up,
     next_ballot,
@@ -56,7 +56,7 @@ class Proposer:
     name: str
     value: Layout
     seen: Ballot = NO_BALLOT
-    proposal: Proposal | None = None
+    proposal: LayoutProposal | None = None
     attempt: int = 0
     """Number of the present ballot. Answers to earlier ones are ignored."""
     asking: str = ""
@@ -112,7 +112,7 @@ class Congress:
         proposer.seen = ballot
         self.attempts += 1
         proposer.attempt, proposer.asking = self.attempts, "prepare"
-        proposer.proposal = Proposal(self.version, ballot, proposer.value, names, needed)
+        proposer.proposal = LayoutProposal(self.version, ballot, proposer.value, names, needed)
         self._ask(proposer, None)
 
     def _ask(self, proposer: Proposer, value: Layout | None) -> None:
@@ -362,7 +362,7 @@ def test_a_late_promise_does_not_change_the_proposed_value() -> None:
     """Here one acceptor also forgets its votes during the ballot. So its vote does not count."""
     base, names = layout_of("abc"), frozenset("abc")
     mine, theirs = joined_by(base, "d"), joined_by(base, "e")
-    proposal = Proposal(base.version + 1, (2, "a"), mine, names, 2)
+    proposal = LayoutProposal(base.version + 1, (2, "a"), mine, names, 2)
     for name in "ab":
         proposal.add_promise(name, AcceptorState(base.version + 1))
     assert proposal.choose() == mine
@@ -386,12 +386,12 @@ def test_a_removed_member_that_is_down_need_not_vote() -> None:
     left = left_by(base, "c")
     assert given_up(left, names, lambda name: name != "c") == frozenset(), "c may be back soon"
     for left_out, decided in ((gone, True), (frozenset[str](), False)):
-        proposal = Proposal(base.version + 1, (2, "a"), mine, names, 2, left_out)
+        proposal = LayoutProposal(base.version + 1, (2, "a"), mine, names, 2, left_out)
         proposal.add_accept("a")
         assert not proposal.decided
         proposal.add_accept("b", forgot=True)
         assert proposal.decided is decided
-    alone = Proposal(base.version + 1, (2, "a"), mine, names, 2, frozenset("bc"))
+    alone = LayoutProposal(base.version + 1, (2, "a"), mine, names, 2, frozenset("bc"))
     alone.add_accept("a")
     assert not alone.decided
 
@@ -434,7 +434,7 @@ def test_a_proposer_adopts_the_accepted_value_of_the_highest_ballot() -> None:
     base = layout_of(("n1", "n2", "n3"))
     low, high, mine = (joined_by(base, name) for name in ("n4", "n5", "n6"))
     names = frozenset(("n1", "n2", "n3"))
-    proposal = Proposal(2, (9, "n1"), mine, names, 2)
+    proposal = LayoutProposal(2, (9, "n1"), mine, names, 2)
     proposal.add_promise("n1", AcceptorState(2, (9, "n1"), (2, "n2"), low))
     proposal.add_promise("stranger", AcceptorState(2, (9, "n1"), (8, "n9"), high))
     assert not proposal.heard
@@ -476,7 +476,7 @@ def test_a_value_is_dropped_if_too_few_can_have_accepted_it(
     base = layout_of(names)
     mine, theirs = joined_by(base, "m"), joined_by(base, "t")
     needed = len(names) // 2 + 1
-    proposal = Proposal(version, (2, "m"), mine, frozenset(names), needed)
+    proposal = LayoutProposal(version, (2, "m"), mine, frozenset(names), needed)
     for name in sorted(set(names) - set(silent)):
         accepted = ((1, "t"), theirs) if name == "a" else (NO_BALLOT, None)
         state = AcceptorState(version, (2, "m"), *accepted)

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.quorum import ReadTally, WriteTally, majority
-from dynamo.core.versions.record import EMPTY, Draft
+from dynamo.core.versions.record import EMPTY, make_draft
 from tests.support.examples import examples
 
 NAMES = ("a", "b", "c", "d")
@@ -109,7 +109,7 @@ def test_a_read_is_decided_as_soon_as_its_outcome_is_certain(
 
 def test_answers_that_do_not_count_are_merged_too() -> None:
     """A node that still waits for hints may have a version that no other node has."""
-    known = EMPTY.put(Draft(write=b"1", size=0, etag=""), actor="a", stamp=1)
+    known = EMPTY.put(make_draft(write=b"1", size=0, etag=""), actor="a", stamp=1)
     tally = ReadTally(1)
     tally.add_answer("a", known, ["z"])
     tally.add_answer("b", EMPTY)
@@ -122,7 +122,7 @@ def test_a_read_of_a_latest_bucket_shows_one_version() -> None:
     """A single node may hold several, for example because the bucket had siblings before."""
     record = EMPTY
     for number in range(3):
-        draft = Draft(write=b"%d" % number, size=0, etag="")
+        draft = make_draft(write=b"%d" % number, size=0, etag="")
         record = record.merge(EMPTY.put(draft, actor=f"n{number}", stamp=number, context={}))
     tally = ReadTally(1)
     tally.add_answer("a", record)

@@ -11,7 +11,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
-from dynamo.core.versions.record import EMPTY, REPLACED_MAX, RETRIED_MS, Draft, Record, Version
+from dynamo.core.versions.record import EMPTY, REPLACED_MAX, RETRIED_MS, Record, Version, make_draft
 from dynamo.wire.row_codec import Codec
 from tests.support.examples import examples
 
@@ -19,8 +19,8 @@ REPLICAS = ("a", "b", "c")
 RECORD = Codec(Record)
 
 
-def draft(number: int, body: bytes = b"") -> Draft:
-    return Draft(write=b"w%d" % number, size=len(body), etag=str(number), body=body)
+def draft(number: int, body: bytes = b"") -> Version:
+    return make_draft(write=b"w%d" % number, size=len(body), etag=str(number), body=body)
 
 
 def keyed(number: int) -> bytes:
@@ -326,13 +326,13 @@ def test_an_actor_that_continues_after_a_loss_would_drop_versions() -> None:
 
 @pytest.mark.parametrize("latest", [False, True])
 def test_versions_come_newest_first(latest: bool) -> None:
-    """Versions with the same stamp are ordered by their actors. A `latest` record has only one
+    """Versions with the same stamp are ordered by their ETags. A `latest` record has only one
     version."""
     record = EMPTY
     for number, actor in enumerate("cab"):
         other = EMPTY.put(draft(number), actor=actor, stamp=3, context={}, latest=latest)
         record = record.merge(other, latest=latest)
-    assert [v.actor for v in record.siblings()] == (["c"] if latest else ["c", "b", "a"])
+    assert [v.actor for v in record.siblings()] == (["b"] if latest else ["b", "a", "c"])
 
 
 @given(
@@ -358,8 +358,8 @@ def test_spans_are_the_parts_of_chunks_with_the_wanted_bytes(
 
 def test_chunk_digests_cover_all_versions() -> None:
     """All these chunks must be on disk for the record to be complete."""
-    one = Draft(write=b"1", size=2, etag="", chunk_size=1, chunks=(b"x", b"y"))
-    two = Draft(write=b"2", size=2, etag="", chunk_size=1, chunks=(b"y", b"z"))
+    one = make_draft(write=b"1", size=2, etag="", chunk_size=1, chunks=(b"x", b"y"))
+    two = make_draft(write=b"2", size=2, etag="", chunk_size=1, chunks=(b"y", b"z"))
     record = EMPTY.put(one, actor="a", stamp=1).put(two, actor="a", stamp=2, context={})
     assert record.chunk_digests() == {b"x", b"y", b"z"}
     assert record.strip().chunk_digests() == set()
@@ -421,7 +421,7 @@ def test_a_late_retry_does_not_bring_back_a_replaced_version(steps: list[Any]) -
             continue
         tries.append((write, token))
         known.add(write)
-        made = Draft(write=write, size=0, etag="")
+        made = make_draft(write=write, size=0, etag="")
         records[at] = records[at].put(made, actor=at, stamp=number, context=context)
     ends = set()
     for order in itertools.permutations(REPLICAS):
@@ -436,7 +436,7 @@ def test_a_late_retry_does_not_bring_back_a_replaced_version(steps: list[Any]) -
 @pytest.mark.parametrize("latest", [False, True])
 def test_a_replaced_write_is_remembered(latest: bool) -> None:
     """So a late retry of this write changes nothing."""
-    first = Draft(write=keyed(1), size=0, etag="")
+    first = make_draft(write=keyed(1), size=0, etag="")
     old = EMPTY.put(first, actor="a", stamp=5, latest=latest)
     new = old.put(draft(2), actor="a", stamp=6, latest=latest)
     assert new.replaced == {keyed(1): 5}
@@ -456,11 +456,11 @@ def test_a_delete_with_a_retry_key_is_remembered() -> None:
 def test_only_recent_writes_are_remembered() -> None:
     record = EMPTY
     for number in range(REPLACED_MAX + 5):
-        made = Draft(write=keyed(number), size=0, etag="")
+        made = make_draft(write=keyed(number), size=0, etag="")
         record = record.put(made, actor="a", stamp=number + 1)
     assert len(record.replaced) == REPLACED_MAX
     assert keyed(REPLACED_MAX + 3) in record.replaced
     late = ((RETRIED_MS + 1) << LOGICAL_BITS) + 50
-    record = record.put(Draft(write=keyed(99), size=0, etag=""), actor="a", stamp=late)
+    record = record.put(make_draft(write=keyed(99), size=0, etag=""), actor="a", stamp=late)
     record = record.put(draft(100), actor="a", stamp=late + 1)
     assert record.replaced == {keyed(99): late}

@@ -11,9 +11,10 @@ from dynamo.core.versions.record import (
     EMPTY,
     RETRY_KEY_BYTES,
     Context,
-    Draft,
     Record,
+    Version,
     join_contexts,
+    make_draft,
 )
 from dynamo.core.versions.reservations import SLOTS_MAX, Reservations
 from dynamo.errors import Overloaded
@@ -24,8 +25,8 @@ ACTOR_EPOCH = "n1~1~1"
 N = st.integers(0, 30)
 
 
-def draft(write: bytes) -> Draft:
-    return Draft(write=write, size=1, etag="", body=b"x")
+def draft(write: bytes) -> Version:
+    return make_draft(write=write, size=1, etag="", body=b"x")
 
 
 def take(

@@ -16,7 +16,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.storage.disk.chunks import FileChunks
 from dynamo.storage.disk.lmdb import LmdbEngine
 from dynamo.storage.disk.worker_threads import Run, run_here
@@ -61,7 +61,7 @@ def main(directory: str, first: int) -> None:
             key, body = write_of(number)
             draft = None
             if body is not None:
-                draft = Draft(write=b"%d" % number, size=len(body), etag="", body=body)
+                draft = make_draft(write=b"%d" % number, size=len(body), etag="", body=body)
             stored = records.store_client_write(
                 BUCKET_ID, key, draft, actor="me", stamp=number, context=None
             )

@@ -11,7 +11,7 @@ import pytest
 import pytest_twisted
 
 from dynamo.core.versions.bucket import Bucket
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.storage.disk.lmdb import LmdbEngine
 from tests.support.disk import build_records
@@ -40,7 +40,7 @@ def add(folder: Path, keys: list[str], body: bytes) -> None:
     bucket_id = Bucket(BUCKET, 1).bucket_id
     many = []
     for key in keys:
-        made = Draft(write=key.encode()[:16], size=len(body), etag="e", body=body)
+        made = make_draft(write=key.encode()[:16], size=len(body), etag="e", body=body)
         record = Record().put(made, actor="elsewhere", stamp=1 << 16, context={})
         many.append((bucket_id, key.encode(), record, False))
     for start in range(0, len(many), 1000):

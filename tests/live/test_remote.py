@@ -15,7 +15,7 @@ from dynamo.api.peer_api import BATCH_BYTES_MAX, PeerApi
 from dynamo.api.server.site import site
 from dynamo.core.repair.progress import ExchangeHistory, RecoveryProgress
 from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.errors import (
     MissingChunks,
     NotReady,
@@ -157,7 +157,7 @@ async def test_a_refused_operation_does_not_affect_the_others_of_its_batch(pair:
     """Its record is larger than a request may be."""
     far = pair.far(pair.serve(Signer([])))
     body = bytes(BATCH_BYTES_MAX)
-    large = Record().put(Draft(write=b"w", size=1, etag="", body=body), actor="a", stamp=1)
+    large = Record().put(make_draft(write=b"w", size=1, etag="", body=body), actor="a", stamp=1)
     records = [record(str(i)) for i in range(5)]
     ops = [peer_messages.Merge(BUCKET_ID, b"%d" % i, made) for i, made in enumerate(records)]
     ops.insert(2, peer_messages.Merge(BUCKET_ID, b"large", large))

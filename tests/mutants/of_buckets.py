@@ -29,8 +29,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.coordinator.buckets.bucket_register:BucketRegister.publish",
-                "    poll = Poll(self.clock)\n",
-                "    poll = Poll(self.clock)\n"
+                "    poll = _Poll(self.clock)\n",
+                "    poll = _Poll(self.clock)\n"
                 "    Deferred.fromCoroutine(self._tell_most(bucket, poll, until))\n"
                 "    await self.buckets.merge([bucket])\n"
                 "    return\n",
@@ -112,8 +112,8 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.coordinator.replication:ReplicaFanOut._acked",
-                "if not _covers(reply.context, self._change.record.context):",
+                "dynamo.coordinator.replication:ReplicaFanOut.note_answer",
+                "if answer.context != context and not _covers(answer.context, context):",
                 "if False:",
             ),
         ),

@@ -60,7 +60,7 @@ MUTANTS = (
         "tags-move-a-version",
         "A change of its tags gives a conditional version another place.",
         "tags_change_during_a_replacement",
-        Edit(f"{RECORD}:Version.change", "follows=self.follows", "follows=None"),
+        Edit(f"{RECORD}:Version.change", "notes=notes)", "notes=notes, follows=None)"),
     ),
     # Votes.
     _without(
@@ -79,7 +79,7 @@ MUTANTS = (
         "answered-when-decided",
         "The client is answered before a majority has stored the decision.",
         "read_comes_between_decision_and_merge",
-        Edit(f"{ROUND}._store", "await spread.answered", "spread.answered.addErrback(id)"),
+        Edit(f"{ROUND}.decide", "await spread.answered", "spread.answered.addErrback(id)"),
     ),
     _without(
         "promise-broken",
@@ -193,7 +193,11 @@ MUTANTS = (
         "decided-by-one-ring",
         "While the ring changes, a majority of one ring decides.",
         "reads_switch_while_a_round_sleeps",
-        Edit(f"{ROUND}.__init__", ".by_ring", ".by_ring[:1]"),
+        Edit(
+            f"{ROUND}.__init__",
+            "terms.copies, True)",
+            "terms.copies, True)\n    self._owners = attrs.evolve(self._owners, second_ring=None)",
+        ),
     ),
     # Repeated requests.
     _without(
@@ -225,7 +229,11 @@ MUTANTS = (
         "read-not-written-back",
         "A read shows a version that too few owners have.",
         "read_meets_a_write_that_reached_one_owner",
-        Edit("dynamo.coordinator.coordinator:Coordinator._read_record", "terms.is_exact", "False"),
+        Edit(
+            "dynamo.coordinator.coordinator:Coordinator._bring_up_to_date",
+            "terms.is_exact",
+            "False",
+        ),
     ),
     _without(
         "newest-not-written-back",

@@ -103,7 +103,7 @@ MUTANTS = (
         ("I1", "I9"),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._store",
+                "dynamo.coordinator.writes:WriteCoordinator._known_with_others",
                 "if order.attempt is not None and known.has_write(order.write):",
                 "if False:",
             ),
@@ -128,7 +128,7 @@ MUTANTS = (
         ("I1", "I3", "I11"),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._write",
+                "dynamo.coordinator.writes:WriteCoordinator.write",
                 "if order.attempt is not None and not order.attempt.first:",
                 "if False:",
             ),

@@ -37,9 +37,9 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.coordinator.replication:ReplicaFanOut._help",
-                "    ring_write.hinted.add(owner)\n    self._keep_hint",
-                "    ring_write.hinted.add(owner)\n    return\n    self._keep_hint",
+                "dynamo.coordinator.replication:ReplicaFanOut._stand_in_for",
+                "    ring.hinted.add(owner)\n    self._keep_hint",
+                "    ring.hinted.add(owner)\n    return\n    self._keep_hint",
             ),
         ),
     ),

@@ -26,8 +26,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.coordinator.reads:QuorumRead.__init__",
-                "        terms.r,\n        spare=",
-                "        max(1, terms.r - 1),\n        spare=",
+                "        terms.r,\n        open=",
+                "        max(1, terms.r - 1),\n        open=",
             ),
         ),
     ),
@@ -122,25 +122,16 @@ MUTANTS = (
     ),
     Mutant(
         "timers-leak",
-        "A read does not cancel its timer when it is done, and the timer repeats for ever.",
+        "A read leaves a timer behind that repeats for ever.",
         ("I18",),
         (
             Edit(
-                "dynamo.coordinator.reads:QuorumRead._judge",
-                "        timer.cancel()\n",
-                "        pass\n",
-            ),
-            Edit(
-                "dynamo.coordinator.reads:QuorumRead._late",
-                "        self._judge(final=True)\n        return\n",
-                "        self._judge(final=True)\n"
-                "        self._reader.clock.callLater(ASK_NEXT_AFTER_S, self._late)\n"
-                "        return\n",
-            ),
-            Edit(
-                "dynamo.coordinator.reads:QuorumRead._late",
-                "    if not self._judge():\n",
-                "    if not self._judge() or True:\n",
+                "dynamo.coordinator.reads:QuorumRead.start",
+                "    return self.wait(",
+                "    def again():\n"
+                "        self.clock.callLater(ASK_NEXT_AFTER_S, again)\n"
+                "    again()\n"
+                "    return self.wait(",
             ),
         ),
     ),

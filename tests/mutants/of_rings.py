@@ -93,9 +93,9 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.coordinator.replication:ReplicaFanOut._judge",
-                'if verdicts == {"won"}:',
-                'if self._ring_writes[0].tally.verdict == "won":',
+                "dynamo.coordinator.replication:ReplicaFanOut._answer_if_decided",
+                "for ring in self._rings:",
+                "for ring in self._rings[:1]:",
             ),
         ),
     ),
@@ -245,7 +245,7 @@ MUTANTS = (
         ("I16",),
         (
             Edit(
-                "dynamo.core.layout.paxos:Proposal.value_to_accept",
+                "dynamo.core.layout.paxos:LayoutProposal.value_to_accept",
                 "return last.value if last.value and self._may_be_decided(last.value)",
                 "return self.value if last.value",
             ),

@@ -12,7 +12,7 @@ from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.core.layout import paxos
 from dynamo.core.layout.layout import Layout
-from dynamo.core.layout.paxos import AcceptorState, Proposal
+from dynamo.core.layout.paxos import AcceptorState, LayoutProposal
 from dynamo.core.ring.ring import RingMember
 from dynamo.core.swim.member import Liveness
 from dynamo.core.versions.bucket import Bucket, BucketProperties
@@ -210,6 +210,6 @@ def _() -> bool:
 @probe("own-value-put-through")
 def _() -> bool:
     mine, theirs = Layout(2, 1, FOUR), Layout(2, 1, FOUR[:3])
-    proposal = Proposal(2, (2, "n1"), mine, frozenset(("n1",)), 1)
+    proposal = LayoutProposal(2, (2, "n1"), mine, frozenset(("n1",)), 1)
     proposal.add_promise("n1", AcceptorState(2, (1, "n2"), (1, "n2"), theirs))
     return proposal.value_to_accept == theirs

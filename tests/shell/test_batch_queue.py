@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from dynamo.api.node_metrics import crowded
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.errors import Overloaded, PeerBroke, PeerUnreachable, StorageFull
 from dynamo.replica import batch_queue as lane_module
 from dynamo.replica.batch_queue import LATE_MAX, LATE_S, BatchQueue
@@ -152,7 +152,7 @@ def test_a_batch_has_a_limit_in_bytes() -> None:
     """Large records are sent in several requests."""
     peer = Peer(in_flight_max=100)
     body = bytes(lane_module.BYTES_MAX // 20)
-    draft = Draft(write=b"w", size=len(body), etag="", body=body)
+    draft = make_draft(write=b"w", size=len(body), etag="", body=body)
     record = Record().put(draft, actor="a", stamp=1)
     for i in range(57):
         peer.ask(str(i), Merge(b"i" * 8, b"k", record))
@@ -167,7 +167,7 @@ def test_a_record_above_the_limit_is_sent_alone() -> None:
     """If the peer refuses it, no other operation fails with it."""
     peer = Peer(in_flight_max=100)
     body = bytes(2 * lane_module.BYTES_MAX)
-    large = Record().put(Draft(write=b"w", size=1, etag="", body=body), actor="a", stamp=1)
+    large = Record().put(make_draft(write=b"w", size=1, etag="", body=body), actor="a", stamp=1)
     peer.ask("before")
     peer.ask("large", Merge(b"i" * 8, b"k", large))
     peer.ask("after")
@@ -180,7 +180,7 @@ def test_operations_do_not_wait_for_the_record_of_a_very_large_file() -> None:
     """The peer needs seconds to count the chunks. Not many such records are sent at once."""
     peer = Peer()
     chunks = tuple([number.to_bytes(32) for number in range(10_000)])
-    named = Draft(write=b"w", size=len(chunks), etag="", chunk_size=1, chunks=chunks)
+    named = make_draft(write=b"w", size=len(chunks), etag="", chunk_size=1, chunks=chunks)
     large = Record().put(named, actor="a", stamp=1)
     for number in range(lane_module.ALONE_MAX):
         peer.ask(f"large {number}", Merge(b"i" * 8, b"k", large))

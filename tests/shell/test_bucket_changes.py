@@ -18,7 +18,7 @@ from dynamo.coordinator.requests import Attempt, RequestOptions, Upload, WriteOr
 from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.events.happenings import Happening
 from dynamo.core.versions.bucket import CLOSING, DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
-from dynamo.core.versions.record import Draft
+from dynamo.core.versions.record import make_draft
 from dynamo.errors import (
     BucketExists,
     DynamoError,
@@ -327,7 +327,7 @@ def test_bucket_cleanup_frees_the_data_of_deleted_buckets() -> None:
     create(cluster, "n1")
     cluster.put("n1", "kept")
     bucket_id = cluster.nodes["n1"].buckets.get("new").bucket_id
-    draft = Draft(write=b"w", size=1, etag="", body=b"x")
+    draft = make_draft(write=b"w", size=1, etag="", body=b"x")
     for node in cluster.nodes.values():
         for i in range(300):
             node.records.store_client_write(

@@ -229,6 +229,7 @@ def test_request_options_override_the_bucket_and_the_defaults(
         r=r,
         w=w,
         strict=strict,
+        copies=properties.get("n") or DEFAULTS.n,
         keeps_latest=latest,
         timeout=timeout,
     )

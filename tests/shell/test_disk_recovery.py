@@ -14,6 +14,7 @@ from dynamo.core.layout.layout import Layout
 from dynamo.core.versions.record import Record
 from dynamo.errors import NotReady, QuorumNotMet
 from dynamo.wire import peer_messages
+from dynamo.wire.proposal_messages import TakeOver
 from tests.shell.test_anti_entropy import write
 from tests.shell.test_ownership_transfer import count
 from tests.support.cluster import TestCluster, body_of, ring_of
@@ -261,7 +262,7 @@ def test_only_a_limited_number_of_partitions_is_compared_at_once() -> None:
     (node,) = wiped(cluster, "n1")
     cluster.sent.clear()
     assert refill(cluster, node)
-    sizes = [len(op.roots) for _, _, op in cluster.sent]  # type: ignore[attr-defined]
+    sizes = [len(op.roots) for _, _, op in cluster.sent if not isinstance(op, TakeOver)]
     assert sum(sizes) == 2 * 1024
     assert max(sizes) <= ROUND_MAX
 

@@ -10,7 +10,7 @@ import pytest
 from dynamo.api.peer_api import BATCH_BYTES_MAX
 from dynamo.api.write_headers import META_BYTES_MAX
 from dynamo.coordinator.uploads import CHUNK_BYTES
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, make_draft
 from dynamo.core.versions.size_limits import CHUNKS_MAX, RECORD_BYTES_MAX, VERSIONS_MAX, size_of
 from dynamo.errors import DynamoError, PeerRefused, TooManyVersions
 from dynamo.replica.local import REPLIES_BYTES_MAX, fit_replies
@@ -24,7 +24,9 @@ def siblings(count: int, size: int = 1, actor: str = "a") -> Record:
     """Return a record with this many concurrent versions, as other nodes could send it."""
     made = Record()
     for i in range(count):
-        draft = Draft(write=b"%s%d" % (actor.encode(), i), size=size, etag="", body=bytes(size))
+        draft = make_draft(
+            write=b"%s%d" % (actor.encode(), i), size=size, etag="", body=bytes(size)
+        )
         made = made.put(draft, actor=actor, stamp=i + 1, context={})
     return made
 
@@ -130,6 +132,6 @@ def test_the_record_of_the_largest_file_fits_into_a_request_between_nodes() -> N
     """A file of parts also has the length of each chunk."""
     names, sizes = (bytes(32),) * CHUNKS_MAX, (CHUNK_BYTES,) * CHUNKS_MAX
     meta = {"a" * 100: "b" * META_BYTES_MAX}
-    draft = Draft(write=b"w", size=1, etag="e", meta=meta, chunks=names, sizes=sizes)
+    draft = make_draft(write=b"w", size=1, etag="e", meta=meta, chunks=names, sizes=sizes)
     merge = Merge(b"incarnat", b"k" * 1024, Record().put(draft, actor="n1", stamp=1 << 60))
     assert len(peer_messages.encode([merge])) + 64 * 1024 < BATCH_BYTES_MAX

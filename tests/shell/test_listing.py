@@ -15,7 +15,7 @@ from dynamo.coordinator import listing
 from dynamo.coordinator.requests import Page, RequestOptions
 from dynamo.core.versions.documents import make_documents
 from dynamo.core.versions.file_versions import VERSIONING, record_key
-from dynamo.core.versions.record import Draft, Record, Version
+from dynamo.core.versions.record import Record, Version, make_draft
 from dynamo.errors import NotReady, QuorumNotMet, StorageFault
 from dynamo.storage.records import row_keys
 from dynamo.wire import peer_messages
@@ -308,7 +308,7 @@ def test_a_large_group_of_keys_is_skipped_and_not_fetched() -> None:
     for node in cluster.nodes.values():
         jobs = []
         for i in range(1500):
-            draft = Draft(write=b"%d" % i, size=0, etag="")
+            draft = make_draft(write=b"%d" % i, size=0, etag="")
             record = Record().put(draft, actor="z", stamp=1)
             jobs.append(node.records.merge(bucket_id, b"dir/%04d" % i, record))
         for job in jobs:

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.coordinator.requests import RequestOptions
-from dynamo.core.versions.record import Draft, Record, Version
+from dynamo.core.versions.record import Record, Version, make_draft
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.storage.disk.preloader import Preloader
 from dynamo.storage.records import row_keys
@@ -177,7 +177,7 @@ def test_no_timer_is_left_after_a_read_that_fails_early() -> None:
     with pytest.raises(QuorumNotMet):
         cluster.get("n3", "k")
     left = cluster.schedule.pending(cluster.nodes["n3"].reactor)
-    assert "QuorumRead._late" not in left
+    assert "Poll._late" not in left
 
 
 def test_an_owner_that_is_taken_for_dead_is_asked_if_no_other_is_left() -> None:
@@ -333,7 +333,7 @@ def test_content_type_and_metadata_are_returned_as_sent() -> None:
     found = cluster.live("n2", "k")[0]
     assert (found.content_type, found.meta, found.size) == ("text/plain", {"a": "b"}, 1)
     assert found.body == b"x"
-    assert Draft(write=b"", size=0, etag="").meta == {}
+    assert make_draft(write=b"", size=0, etag="").meta == {}
 
 
 def lost_all_but_one(properties: dict[str, Any] | None = None) -> tuple[TestCluster, list[str]]:

@@ -10,7 +10,7 @@ from dynamo.coordinator.secrets.access_keys import AccessKeys
 from dynamo.coordinator.secrets.encryption import CLUSTER_KEY, KEY_META, Encryption
 from dynamo.coordinator.secrets.sealing_key import SealingKeys
 from dynamo.core.access.entries import SEALING
-from dynamo.core.versions.record import Draft
+from dynamo.core.versions.record import make_draft
 from dynamo.errors import NotReady
 from dynamo.wire.sealed_secret import unseal, unwrap
 from tests.support.cluster import TestCluster
@@ -43,7 +43,7 @@ def test_a_file_can_be_read_later_if_its_sealing_key_has_not_arrived_yet() -> No
     )
     text = clusters[0].run(one.wrap(bytes(32), CLUSTER_KEY))
     clusters[1].run(other.wrap(bytes(32), CLUSTER_KEY))
-    file = Draft(write=b"", size=0, etag="", meta={KEY_META: text}).version("n1", 1, 1)
+    file = make_draft(write=b"", size=0, etag="", meta={KEY_META: text}).named("n1", 1, 1)
     assert one.content_key(file) == bytes(32)
     with pytest.raises(NotReady):
         other.content_key(file)

@@ -11,7 +11,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S
+from dynamo.asking.poll import ASK_NEXT_AFTER_S
+from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.stamp_inquiries import (
     JOIN_S,
     KEYS_MAX,
@@ -21,7 +22,6 @@ from dynamo.coordinator.stamp_inquiries import (
 )
 from dynamo.errors import Corrupt, PeerUnreachable, QuorumNotMet
 from dynamo.replica.batch_queue import BatchQueue
-from dynamo.replica.timeout_queue import TimeoutQueue
 from dynamo.wire.peer_messages import (
     STAMP_UNKNOWN,
     PeerReply,

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from dynamo.replica.timeout_queue import Timeout, TimeoutQueue
+from dynamo.asking.timeout_queue import Timeout, TimeoutQueue
 from tests.support.disk import now
 
 STEPS = st.lists(st.tuples(st.sampled_from(["watch", "cancel", "pass"]), st.integers(0, 9)))

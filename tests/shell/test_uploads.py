@@ -11,15 +11,13 @@ from blake3 import blake3
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
+from dynamo.coordinator.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
 from dynamo.coordinator.downloads import SILENT_S
 from dynamo.coordinator.memory_budget import MemoryBudget
 from dynamo.coordinator.requests import RequestOptions, Upload
 from dynamo.coordinator.uploads import (
     CHUNK_BYTES,
     INLINE_MAX,
-    LAG_MAX,
-    WARM_CHUNKS,
-    WINDOW,
     StoredBody,
 )
 from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge

@@ -128,10 +128,10 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 
 
 def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    def begin(self: ReplicaFanOut) -> None:
-        for half in self._ring_writes:
-            half.tally.add_ack(self._replication.view.name, self._change.record.context)
+    def begin(self: ReplicaFanOut, record: Any, is_stored: bool = False) -> None:
+        self.record, self.acks = record, {self._replication.view.name: record.context}
         self.answered.callback(None)
+        self.finish()
 
     monkeypatch.setattr(ReplicaFanOut, "start", begin)
     assert run_is_broken() >= {"I10", "I9"}
@@ -188,13 +188,13 @@ def test_some_runs_leave_repairs_to_anti_entropy(
         world.schedule.callLater(5.9, world.start, "n5")
         oracle.reads_mend = reads_mend
 
-    def forget(self: ReplicaFanOut, half: RingWrite, owner: str) -> None:
+    def forget(self: ReplicaFanOut, owner: str, ring: RingWrite, **_: bool) -> None:
         pass
 
     def readable(self: PendingHintChecks, rows: Sequence[bytes]) -> None:
         asked.extend(rows)
 
-    monkeypatch.setattr(ReplicaFanOut, "_help", forget)
+    monkeypatch.setattr(ReplicaFanOut, "_stand_in_for", forget)
     monkeypatch.setattr(PendingHintChecks, "readable", readable)
     assert run_is_broken(away) == set()
     assert bool(asked) == reads_mend

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, Version, make_draft
 from dynamo.sim.oracle.disk_registry import Changes, DiskRegistry
 from dynamo.sim.world.history import History, Write, body_of, etag_of
 from dynamo.sim.world.tally import Tally
@@ -53,16 +53,16 @@ class Drives:
     def row(self, key: str = "k") -> bytes:
         return row_keys.row(MADE.bucket_id, key.encode())
 
-    def write(self, name: str, key: str = "k") -> Draft:
+    def write(self, name: str, key: str = "k") -> Version:
         body = body_of(name, 30)
         self.history.begin(Write(name, "b", key, 0, "n1", 0.0, body=body))
-        return Draft(write=name.encode(), size=30, etag=etag_of(body), body=body)
+        return make_draft(write=name.encode(), size=30, etag=etag_of(body), body=body)
 
     def broken(self) -> list[str]:
         return [violation.invariant for violation in self.tally.violations]
 
 
-def put(record: Record, draft: Draft, actor: str = "n1", **more: Any) -> Record:
+def put(record: Record, draft: Version, actor: str = "n1", **more: Any) -> Record:
     return record.put(draft, actor=actor, stamp=5, **more)
 
 

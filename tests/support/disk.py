@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.background.housekeeping import ChunkSweep
-from dynamo.core.versions.record import Draft, Record
+from dynamo.core.versions.record import Record, Version, make_draft
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.storage.disk.chunks import Chunks, digest_of
@@ -98,7 +98,7 @@ class Disk:
         now(self.chunks.write(digest, data))
         return digest
 
-    def put(self, key: bytes, draft: Draft | None, **more: Any) -> Record:
+    def put(self, key: bytes, draft: Version | None, **more: Any) -> Record:
         asked = {"actor": "me", "stamp": 1, "context": None, **more}
         return now(self.records.store_client_write(BUCKET_ID, key, draft, **asked))
 
@@ -154,8 +154,8 @@ def failing(call: Callable[[], Deferred[Any]]) -> Exception:
     return error
 
 
-def draft(name: str, body: bytes = b"", *chunks: bytes) -> Draft:
-    return Draft(
+def draft(name: str, body: bytes = b"", *chunks: bytes) -> Version:
+    return make_draft(
         write=name.encode(),
         size=len(body) + len(chunks),
         etag=name,

@@ -29,7 +29,7 @@ from dynamo.coordinator.requests import (
 )
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.hybrid_clock import HybridClock, wall_ms_of
-from dynamo.core.versions.record import EMPTY, Context, Draft, Record, Version
+from dynamo.core.versions.record import EMPTY, Context, Record, Version, make_draft
 from dynamo.errors import (
     BadRequest,
     BucketExists,
@@ -362,12 +362,12 @@ class FakeCoordinator(Coordinator):
                 raise BadRequest("digest_mismatch", f"The {digest} sent is not the body's.")
         return data
 
-    def _draft(self, data: bytes, upload: Upload) -> Draft:
+    def _draft(self, data: bytes, upload: Upload) -> Version:
         self._writes += 1
         write = b"w%d" % self._writes
         large = len(data) > self.inline_max
         self._bytes[write] = data
-        return Draft(
+        return make_draft(
             write=write,
             size=len(data),
             etag=hashlib.md5(data).hexdigest(),
@@ -382,7 +382,7 @@ class FakeCoordinator(Coordinator):
         self,
         bucket: Bucket,
         key: str,
-        draft: Draft | None,
+        draft: Version | None,
         context: Context | None,
         actor: str | None = None,
     ) -> WriteResult:

@@ -4,13 +4,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
-from twisted.internet.defer import Deferred, TimeoutError
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
+from dynamo.asking.poll import Poll
 from dynamo.core.layout.layout import Layout
-from dynamo.core.layout.paxos import NO_BALLOT, Ballot, Proposal, acceptors, given_up, next_ballot
+from dynamo.core.layout.paxos import (
+    NO_BALLOT,
+    Ballot,
+    LayoutProposal,
+    acceptors,
+    given_up,
+    next_ballot,
+)
 from dynamo.errors import DynamoError
 from dynamo.interfaces import Replica
 from dynamo.wire import control_messages
@@ -58,7 +66,7 @@ class Proposer:
         names, needed = acceptors(base, value, self._name)
         ballot = next_ballot(self._name, [self._seen])
         gone = given_up(value, names, self._is_there)
-        mine = Proposal(base.version + 1, ballot, value, names, needed, gone)
+        mine = LayoutProposal(base.version + 1, ballot, value, names, needed, gone)
         asked = BallotRound(self, mine, base)
         await asked.run(
             control_messages.LayoutPrepare(mine.version, ballot),
@@ -89,14 +97,12 @@ class Proposer:
 class BallotRound:
     """The requests of one ballot, and the answers to them."""
 
-    def __init__(self, ballots: Proposer, proposal: Proposal, base: Layout) -> None:
+    def __init__(self, ballots: Proposer, proposal: LayoutProposal, base: Layout) -> None:
         self._ballots = ballots
         self._proposal = proposal
         self._base = base
         self._faults: dict[str, str] = {}
         """For each acceptor that did not agree, the reason."""
-        self._limit: IDelayedCall | None = None
-        """Ends the wait for further promises."""
         self.newer: Layout | None = None
         """A later layout that an acceptor already has, or None."""
         self.seen: Ballot = NO_BALLOT
@@ -113,38 +119,22 @@ class BallotRound:
 
         Once `usable()` is true, wait at most `LISTEN_S` seconds longer.
         """
-        done: Deferred[None] = Deferred()
-        names = sorted(self._proposal.acceptor_names)
-        left = len(names)
         self._faults.clear()
+        poll = Poll[str, None](self._ballots.clock)
 
-        def ended(_: object) -> None:
-            nonlocal left
-            left -= 1
-            if done.called:
-                return
-            if not left or enough() or self.newer is not None:
-                done.callback(None)
-            elif self._limit is None and usable():
-                self._limit = self._ballots.clock.callLater(LISTEN_S, done.callback, None)
-
-        def answered(reply: PeerReply, name: str) -> None:
+        def take(reply: PeerReply, name: str) -> None:
             if isinstance(reply, control_messages.LayoutReply):
                 self._take(name, reply, said_yes)
 
-        def failed(failure: Failure, name: str) -> None:
-            failure.trap(DynamoError, Exception)
-            why = "no answer" if failure.check(TimeoutError) else failure.getErrorMessage()
-            self._faults[name] = why or "no answer"
+        def is_over() -> bool:
+            return enough() or self.newer is not None
 
-        for name in names:
-            asked = self._ballots.ask_within_limit(name, op)
-            asked.addCallback(answered, name).addErrback(failed, name).addBoth(ended)
-        try:
-            await done
-        finally:
-            if self._limit is not None and self._limit.active():
-                self._limit.cancel()
+        for name in sorted(self._proposal.acceptor_names):
+            poll.ask(name, self._ballots.ask_within_limit(name, op).addCallback(take, name))
+        await poll.wait(inf, lambda: is_over() or usable())
+        await poll.wait(LISTEN_S, is_over)
+        for name, error in poll.errors.items():
+            self._faults[name] = str(error) if isinstance(error, DynamoError) else "no answer"
 
     def refusals(self) -> str:
         """Return what each acceptor said that did not agree."""

@@ -18,8 +18,8 @@ from twisted.internet.defer import Deferred, TimeoutError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
+from dynamo.asking.poll import Poll
 from dynamo.coordinator.first_release import fit_bucket
-from dynamo.coordinator.node_inquiry import Poll
 from dynamo.core.quorum import JointQuorum, majority
 from dynamo.core.versions.bucket import INTENT, Bucket, describe_name
 from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
@@ -47,6 +47,8 @@ READ_S = 2.0
 FIRST_TRY_S = 0.5
 """Seconds that a member may take to store a new state. The time doubles with each further try."""
 
+_Poll = Poll[str, PeerReply]
+
 
 @attrs.define(eq=False)
 class BucketRegister:
@@ -68,7 +70,7 @@ class BucketRegister:
 
         With `asks_all`, all members are asked at once, so that a silent one costs no time.
         """
-        me, poll, until = self.view.name, Poll(self.clock), min(until, self._now() + READ_S)
+        me, poll, until = self.view.name, _Poll(self.clock), min(until, self._now() + READ_S)
         quorums = self._quorums()
         there = [n for n in self._members(name) if n != me and not self._is_gone(n)]
         there.sort(key=self.view.is_healthy, reverse=True)
@@ -78,7 +80,7 @@ class BucketRegister:
                 call = self.view.replica(node).call(BucketRead(name))
                 poll.ask(node, call.addTimeout(READ_S, self.clock))
             left = max(until - self._now(), 0.0)
-            await poll.wait(lambda: quorums.is_met({me, *poll.answers}), min(seconds, left))
+            await poll.wait(min(seconds, left), lambda: quorums.is_met({me, *poll.answers}))
             if quorums.is_met({me, *poll.answers}):
                 break
         else:
@@ -102,7 +104,7 @@ class BucketRegister:
         Raises `QuorumNotMet` at `until`, in seconds of the clock.
         """
         self._require_time(bucket, until)
-        poll = Poll(self.clock)
+        poll = _Poll(self.clock)
         lacking = await self._tell_most(bucket, poll, until)
         if lacking is not None:
             raise _too_few("look-up", bucket.name, *lacking)
@@ -117,7 +119,7 @@ class BucketRegister:
         """
         bucket = await fit_bucket(self.view.protocol, self.buckets.get(bucket.name), bucket)
         self._require_time(bucket, until)
-        poll = Poll(self.clock)
+        poll = _Poll(self.clock)
         lacking = await self._tell_most(bucket, poll, until)
         if lacking is not None:
             answered, why = lacking
@@ -147,7 +149,7 @@ class BucketRegister:
             raise _too_few("change", bucket.name, self._quorums().shortfall(frozenset()), why)
 
     async def _tell_most(
-        self, bucket: Bucket, poll: Poll, until: float
+        self, bucket: Bucket, poll: _Poll, until: float
     ) -> tuple[tuple[int, int], str] | None:
         """Tell all members a state, and wait until most members of the ring have stored it.
 
@@ -164,7 +166,7 @@ class BucketRegister:
             return self._quorums().is_met({*poll.answers, *more})
 
         def is_own_turn() -> bool:
-            is_tried = me in poll.open or me in poll.answers or me in poll.faults
+            is_tried = me in poll.open or me in poll.answers or me in poll.errors
             return not is_tried and (not is_last or is_met(me))
 
         while True:
@@ -174,7 +176,7 @@ class BucketRegister:
             for name in self._others() if self._now() < until else ():
                 is_told = name in poll.open or name in poll.answers
                 if not is_told and not self._is_gone(name):
-                    pause = RETRY_S if name in poll.faults else 0.0
+                    pause = RETRY_S if name in poll.errors else 0.0
                     poll.ask(name, Deferred.fromCoroutine(self._tell(name, bucket, until, pause)))
             if is_met():
                 await self._keep_here(bucket, poll)
@@ -184,25 +186,25 @@ class BucketRegister:
                 return self._quorums().shortfall({*poll.answers, me}), why
             pause = min(RETRY_S, until - self._now())
             if poll.open:
-                await poll.wait(lambda: is_met() or is_own_turn(), pause)
+                await poll.wait(pause, lambda: is_met() or is_own_turn())
             else:  # Nobody is left to ask until a member comes back.
                 await deferLater(self.clock, pause)  # type: ignore[arg-type]
 
-    async def _keep_here(self, bucket: Bucket, poll: Poll) -> None:
+    async def _keep_here(self, bucket: Bucket, poll: _Poll) -> None:
         """Make sure that this node knows a state that most members have, also if its disk fails."""
         held = self.buckets.get(bucket.name)
         if held.merge(bucket) != held:
-            await poll.wait(lambda: self.view.name not in poll.open, SILENT_S)
+            await poll.wait(SILENT_S, lambda: self.view.name not in poll.open)
             self.buckets.hold([bucket])
 
-    async def _leave_behind(self, poll: Poll) -> None:
+    async def _leave_behind(self, poll: _Poll) -> None:
         """Give the members that lack a state a moment to store it. Remind those that do not."""
 
         def awaited() -> list[str]:
             return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
 
-        refusing = {*poll.faults, self.view.name}
-        await poll.wait(lambda: not awaited(), SILENT_S)
+        refusing = {*poll.errors, self.view.name}
+        await poll.wait(SILENT_S, lambda: not awaited())
         for name in awaited():
             self.view.report_request(name, False)
         lacking = [name for name in self._others() if name not in poll.answers]

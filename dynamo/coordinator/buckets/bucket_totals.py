@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.coordinator.node_inquiry import Poll
+from dynamo.asking.poll import Poll
 from dynamo.coordinator.requests import Defaults
 from dynamo.core.versions.bucket import Bucket
 from dynamo.interfaces import ClusterView
@@ -88,12 +88,12 @@ class BucketTotals:
 
     async def _ask_all(self) -> None:
         """Ask all members that seem to be up, and wait for their answers for a moment."""
-        poll = Poll(self.clock)
+        poll = Poll[str, object](self.clock)
         for member in self.view.ring.members:
             if self.view.is_healthy(member.name):
                 call = self.view.replica(member.name).call(BucketSizes())
                 poll.ask(member.name, call.addTimeout(PATIENCE_S, self.clock))
-        await poll.wait(lambda: not poll.open, PATIENCE_S)
+        await poll.wait(PATIENCE_S)
         # A write into a bucket with a limit asks for one bucket. There may be thousands of others.
         answers = {n: a for n, a in poll.answers.items() if isinstance(a, BucketSizesReply)}
         self._sizes = {n: {row[0]: row[1:] for row in a.sizes} for n, a in answers.items()}

@@ -28,7 +28,7 @@ from dynamo.core.versions.conditions import Condition, Refusal, earlier_refusal
 from dynamo.core.versions.file_versions import FileVersion, make_delete_marker, versioning_of
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.proposals import Proposal
-from dynamo.core.versions.record import Context, Draft, Record, Version
+from dynamo.core.versions.record import Context, Record, Version, make_draft
 from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, PreconditionFailed
 from dynamo.replica.key_locks import KeyLocks
 from dynamo.wire.protocol import CONDITIONAL_WRITES
@@ -70,7 +70,7 @@ class _Request:
     """An order in progress."""
 
     order: ConditionalOrder
-    draft: Draft | None
+    draft: Version | None
     """None for a delete."""
 
     began: int
@@ -111,7 +111,7 @@ class ConditionalWriter:
         if is_large:
             await self._refuse_by_read(order, bucket, terms)
 
-    async def write(self, order: ConditionalOrder, draft: Draft | None) -> WriteResult:
+    async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file, if the condition holds.
 
         Raises `PreconditionFailed` or `NoSuchFile` if it is certain that the request never takes
@@ -159,7 +159,7 @@ class ConditionalWriter:
             blank = Proposal(*place, self._ballots.next(writer.wall_ms()))
             since = grace.enter()
             try:
-                one = Round(writer.replication, writer.preferences, blank, terms, since, until)
+                one = Round(self.write_back, blank, terms, since, until)
                 unfinished = await one.prepare()
                 if unfinished is None:
                     return await go_on(one)
@@ -225,7 +225,7 @@ class ConditionalWriter:
         if draft is None:
             draft = make_delete_marker(request.order.write)
             if not versioning:
-                draft = Draft(write=request.order.write, size=0, etag="", deleted=True)
+                draft = make_draft(write=request.order.write, size=0, etag="", deleted=True)
         if bucket.bucket_id in writer.doubtful_buckets:
             draft = isolated_writes.mark(draft)
         after = known.newest_stamp()
@@ -262,7 +262,7 @@ class ConditionalWriter:
             made = None
         elif made is None or made.deleted:
             stamp = record.replaced.get(request.order.write, request.began)
-            made = request.draft.version(proposals.ACTOR, 0, stamp).strip()
+            made = request.draft.named(proposals.ACTOR, 0, stamp).strip()
         return WriteResult(
             coordinator=self.writer.replication.view.name,
             clocks=acks,

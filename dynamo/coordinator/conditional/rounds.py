@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable
 
+import attrs
 import msgspec
+from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.conditional.majority import Majority
-from dynamo.coordinator.preference_cache import PreferenceCache
-from dynamo.coordinator.replication import ReplicaFanOut, ReplicationContext, ReplicaWrite
+from dynamo.coordinator.conditional.majority import MajorityInquiry
+from dynamo.coordinator.conditional.write_back import WriteBack
+from dynamo.coordinator.replication import ReplicaFanOut
 from dynamo.coordinator.requests import QuorumOptions
-from dynamo.core.quorum import majority
 from dynamo.core.versions.proposals import Proposal, decided_ballot, open_proposal
 from dynamo.core.versions.record import EMPTY, Context, Record
 from dynamo.replica.delivery import with_chunks
 from dynamo.wire.peer_messages import PeerReply, Read, ReadReply
-from dynamo.wire.proposal_messages import Accept, Outbid, Prepare, Promised
+from dynamo.wire.proposal_messages import Accept, Prepare, Promised
 
 
 class RoundLost(Exception):
@@ -37,47 +37,59 @@ class Round:
 
     def __init__(
         self,
-        replication: ReplicationContext,
-        preferences: PreferenceCache,
+        write_back: WriteBack,
         blank: Proposal,
         terms: QuorumOptions,
         since: int,
         until: float,
     ) -> None:
-        self._replication, self._preferences = replication, preferences
+        self._replication = replication = write_back.replication
+        self._preferences, self._pace, self._until = write_back.preferences, write_back.pace, until
         self.blank, self.terms, self.since = blank, terms, since
         self.place = (blank.bucket_id, blank.key)
         self._layout = replication.view.layout
-        rings = preferences.preference_list(*self.place, terms.copies, True).by_ring
-        self._owners = Majority(replication, rings, "write", since, until)
+        self._owners = self._preferences.preference_list(*self.place, terms.copies, True)
+        self._voters: dict[str, PeerReply] = {}
+        """The last replies of the owners. Those that have answered are asked first again."""
         self.copies: dict[str, Record] = {}
         """The file's own record on each node that was asked, without content."""
+        self._hinted: dict[str, Record] = {}
         self.known = EMPTY
         """The merge of these records."""
 
     async def prepare(self) -> Proposal | None:
         """Get the promises of a majority. Return the proposal that must be completed first, if
         any."""
-        replies = await self._ask(self._promise_of)
-        self.copies = dict(self.copies)  # Late answers must not change it.
+        view, op = self._replication.view, Prepare(*self.place, self.blank.ballot)
+        await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
+        accepted = []
+        for name, reply in self._voters.items():
+            assert isinstance(reply, Promised)
+            self.copies[name] = reply.record
+            if reply.proposal is not None:
+                accepted.append(reply.proposal)
+        for name, copy in self._hinted.items():
+            self.copies[name] = self.copies.get(name, EMPTY).merge(copy, latest=True)
         for copy in self.copies.values():
             self.known = self.known.merge(copy, latest=True)
         self.known = self.known.newest()
         if decided_ballot(self.known) >= self.blank.ballot:
             raise RoundLost(decided_ballot(self.known))
-        accepted = [r.proposal for r in replies if isinstance(r, Promised) and r.proposal]
         found = open_proposal(self.known, accepted)
         return found and msgspec.structs.replace(found, ballot=self.blank.ballot)
 
-    async def _promise_of(self, name: str) -> PeerReply:
-        view, copies = self._replication.view, self.copies
-        reply = await view.replica(name).call(Prepare(*self.place, self.blank.ballot))
-        if isinstance(reply, Promised):
-            for holder in reply.awaiting:
-                hinted = await view.replica(holder).call(Read(*self.place, False))
+    def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
+        """Return a promise when the members that keep hints for its owner have answered too."""
+
+        async def read(holders: tuple[str, ...]) -> PeerReply:
+            for name in holders:
+                hinted = await self._replication.view.replica(name).call(Read(*self.place, False))
                 assert isinstance(hinted, ReadReply)
-                copies[holder] = copies.get(holder, EMPTY).merge(hinted.record, latest=True)
-            copies[name] = copies.get(name, EMPTY).merge(reply.record, latest=True)
+                self._hinted[name] = hinted.record
+            return reply
+
+        if isinstance(reply, Promised) and reply.awaiting:
+            return Deferred.fromCoroutine(read(reply.awaiting))
         return reply
 
     async def decide(self, proposal: Proposal) -> dict[str, Context]:
@@ -87,40 +99,41 @@ class Round:
         """
         view, op = self._replication.view, Accept(proposal)
 
-        async def accept(name: str) -> PeerReply:
+        def accept(name: str) -> Deferred[PeerReply]:
             owner = view.replica(name)
-            return await with_chunks(view, owner, lambda: owner.call(op))
+            if not has_chunks:
+                return owner.call(op)
+            return Deferred.fromCoroutine(with_chunks(view, owner, lambda: owner.call(op)))
 
+        has_chunks = bool(proposal.record.chunk_lists())
         await self._ask(accept)
-        acks = [await self._store(key, record) for key, record in proposal.decision()]
+        acks = []
+        for key, record in proposal.decision():
+            spread = self._store(key, record)
+            await spread.answered
+            acks.append(spread.acks)
         return acks[0]
 
-    async def _ask(self, ask: Callable[[str], Coroutine[Any, Any, PeerReply]]) -> list[PeerReply]:
-        """Return the votes of a majority of the owners that the round began with."""
-        if self._replication.view.layout != self._layout:
+    async def _ask(self, ask: Callable[[str], Deferred[PeerReply]]) -> None:
+        """Get the votes of a majority of the owners that the round began with."""
+        replication = self._replication
+        if replication.view.layout != self._layout:
             raise RoundLost(0)
-        replies = list((await self._owners.ask(ask, ends=Outbid)).values())
-        for reply in replies:
-            if isinstance(reply, Outbid):
-                raise RoundLost(reply.ballot)
-        return replies
-
-    async def _store(self, key: bytes, record: Record) -> dict[str, Context]:
-        """Send a record to its present owners, and return when a majority has it."""
-        bucket_id, terms = self.blank.bucket_id, self.terms
-        preference = self._preferences.preference_list(bucket_id, key, terms.copies, True)
-        most = max(majority(len(ring.owners)) for ring in preference.by_ring)
-        change = ReplicaWrite(
-            bucket_id=bucket_id,
-            key=key,
-            record=record,
-            w=max(terms.w, most),
-            strict=True,
-            latest=True,
-            timeout=terms.timeout,
-            stored=False,
+        votes = MajorityInquiry(
+            replication, self._pace, ask, self._owners, self.since, first=self._voters
         )
-        spread = ReplicaFanOut(self._replication, change, preference, self.since)
-        spread.start()
-        await spread.answered
-        return spread.acks
+        await votes.run("write", self._until)
+        if votes.outbid is not None:
+            raise RoundLost(votes.outbid.ballot)
+        self._voters = dict(votes.answers)
+
+    def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
+        """Send a record to its present owners, of which a majority must store it."""
+        place, terms = (self.blank.bucket_id, key), self.terms
+        preference = self._preferences.preference_list(*place, terms.copies, True)
+        most = max(needed for _, needed in preference.majorities.groups)
+        if terms.w < most:  # The ring has grown since the request began.
+            terms = attrs.evolve(terms, w=most)
+        spread = ReplicaFanOut(self._replication, place, terms, preference, self.since)
+        spread.start(record)
+        return spread

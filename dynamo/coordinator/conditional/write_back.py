@@ -11,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping, Sequence
 
 import attrs
+from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.conditional.majority import Majority
-from dynamo.coordinator.node_inquiry import ASK_NEXT_AFTER_S, NodeInquiry, Poll
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.asking.timeout_queue import TimeoutQueue
+from dynamo.coordinator.conditional.majority import MajorityInquiry
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.replication import ReplicationContext
 from dynamo.coordinator.requests import QuorumOptions
@@ -23,7 +25,7 @@ from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import Record
 from dynamo.errors import QuorumNotMet
 from dynamo.replica.delivery import deliver_record
-from dynamo.wire.peer_messages import Merge, Read, ReadReply
+from dynamo.wire.peer_messages import Merge, PeerReply, Read, ReadReply
 
 SETTLED_MS = 60_000
 """Age from which a large file is not written back to a second ring, in milliseconds. Its write has
@@ -37,6 +39,8 @@ class WriteBack:
     replication: ReplicationContext
     preferences: PreferenceCache
     wall_ms: Callable[[], int]
+    pace: TimeoutQueue
+    """Its time-outs say when the next owner is asked as well."""
 
     async def confirm(
         self,
@@ -53,40 +57,44 @@ class WriteBack:
         """
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
-        view, clock = self.replication.view, self.replication.clock
-        rings = self._rings(place, record, terms)
-        owners = Majority(self.replication, rings, "read", since, clock.seconds() + terms.timeout)
+        view, until = self.replication.view, self.pace.clock.seconds() + terms.timeout
+        owners = self._owners(place, record, terms)
         having = [name for name, copy in copies.items() if _has_all(copy, record)]
-        if owners.quorum.is_met(set(having)):
+        if owners.majorities.is_met(set(having)):
             return ()
         having += await self._find_copies(place, record, owners, copies, having)
-        if owners.quorum.is_met(set(having)):
+        if owners.majorities.is_met(set(having)):
             return ()
         merge = Merge(*place, await self._with_content(place, record, copies, terms), True)
-        sent = await owners.ask(
-            lambda name: deliver_record(view, view.replica(name), merge), having
-        )
-        return tuple(sent)
 
-    def _rings(
+        def send(name: str) -> Deferred[object]:
+            return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
+
+        sent = MajorityInquiry(self.replication, self.pace, send, owners, since, done=having)
+        await sent.run("read", until)
+        return tuple(sent.answers)
+
+    def _owners(
         self, place: tuple[bytes, bytes], record: Record, terms: QuorumOptions
-    ) -> Sequence[PreferenceList]:
-        rings = self.preferences.preference_list(*place, terms.copies, True).by_ring
-        is_large = any(v.size > INLINE_MAX for v in record.versions)
+    ) -> PreferenceList:
+        """Return the owners in the rings that must have a record."""
+        owners = self.preferences.preference_list(*place, terms.copies, True)
+        if owners.second_ring is None or all(v.size <= INLINE_MAX for v in record.versions):
+            return owners
         is_old = wall_ms_of(record.newest_stamp()) < self.wall_ms() - SETTLED_MS
-        return rings[:1] if is_large and is_old else rings
+        return attrs.evolve(owners, second_ring=None) if is_old else owners
 
     async def _find_copies(
         self,
         place: tuple[bytes, bytes],
         record: Record,
-        owners: Majority,
+        owners: PreferenceList,
         asked: Container[str],
         having: Sequence[str],
     ) -> list[str]:
         """Return owners that were not asked yet and have the record. To ask is cheaper than to send
         it, and also works if their disks are full."""
-        view, poll = self.replication.view, Poll(self.replication.clock)
+        view, poll = self.replication.view, Poll[str, PeerReply](self.replication.clock)
 
         def found() -> list[str]:
             replies = poll.answers.items()
@@ -94,10 +102,10 @@ class WriteBack:
                 n for n, r in replies if isinstance(r, ReadReply) and _has_all(r.record, record)
             ]
 
-        for name in owners.owners:
+        for name in owners.all_owners:
             if name not in asked and view.is_healthy(name):
                 poll.ask(name, view.replica(name).call(Read(*place, False)))
-        await poll.wait(lambda: owners.quorum.is_met({*having, *found()}), ASK_NEXT_AFTER_S)
+        await poll.wait(ASK_NEXT_AFTER_S, lambda: owners.majorities.is_met({*having, *found()}))
         return found()
 
     async def _with_content(
@@ -113,10 +121,9 @@ class WriteBack:
             return record
         view, op = self.replication.view, Read(*place, True)
         names = [n for n, copy in copies.items() if any(v.id in lacking for v in copy.versions)]
-        lateness = self.replication.lateness
-        inquiry = NodeInquiry(lambda n: view.replica(n).call(op), names, 1, lateness, terms.timeout)
-        await inquiry.start()
-        for reply in inquiry.replies.values():
+        inquiry = Inquiry(lambda n: view.replica(n).call(op), names, 1, self.pace)
+        await inquiry.start(terms.timeout)
+        for reply in inquiry.answers.values():
             assert isinstance(reply, ReadReply)
             record = record.merge(reply.record, latest=True)
         if any(version.stripped for version in record.versions):

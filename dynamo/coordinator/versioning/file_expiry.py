@@ -144,7 +144,7 @@ class FileExpiry:
             if any(version.stamp >= stamp for version in place.record.versions):
                 return  # Somebody has written the file since.
             follows = place_behind(place.record, file) if is_between else None
-            draft = msgspec.structs.replace(draft, changes=stamp, follows=follows)
+            draft = msgspec.structs.replace(draft, stamp=stamp, follows=follows)
         await replace_version(self.coordinator, place, draft, options=STRICT, left=left)
 
     def _place_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:

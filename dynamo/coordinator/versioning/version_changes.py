@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 import attrs
-import msgspec
 
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import (
@@ -22,11 +21,11 @@ from dynamo.coordinator.requests import (
     require_recent_read,
     stays,
 )
-from dynamo.coordinator.uploads import StoredBody
+from dynamo.coordinator.uploads import ReceivedBody, StoredBody
 from dynamo.core.retention.object_lock import least_stamp
 from dynamo.core.versions.documents import Document, Documents, join_documents
 from dynamo.core.versions.file_versions import NULL, record_key
-from dynamo.core.versions.record import Draft, Record, Version
+from dynamo.core.versions.record import Record, Version
 from dynamo.errors import ConcurrentVersions, NoSuchFile, NotReady
 
 
@@ -56,24 +55,24 @@ async def change_notes(
         found, draft = await _read_change(
             coordinator, (bucket, key, version_id), edit, write, options
         )
-        names, kept = await _keep_chunks(coordinator, found, draft, options)
+        kept = await _keep_chunks(coordinator, found, draft, options)
         try:
             if clock.seconds() > began + SOON_S / 2:
                 # It took long to ask for so many chunks. The version may have changed meanwhile.
                 began, place = clock.seconds(), (bucket, key, found.version_id)
                 found, draft = await _read_change(coordinator, place, edit, write, options)
-                if draft.chunks != kept.chunks:
+                if draft.chunks != kept.draft.chunks:
                     raise NotReady("The file was replaced during this change. Try again.")
             await replace_version(
                 coordinator,
                 found,
-                msgspec.structs.replace(draft, upload=kept.upload),
+                draft,
                 options=options,
                 attempt=attempt,
                 left=require_recent_read(clock, left, began),
             )
         except BaseException:
-            coordinator.bodies.discard(names, kept)
+            coordinator.bodies.discard(kept)
             raise
     finally:
         grace.leave(since)
@@ -86,7 +85,7 @@ async def _read_change(
     edit: Callable[[Version], Mapping[str, str]],
     write: bytes,
     options: RequestOptions,
-) -> tuple[ReadResult, Draft]:
+) -> tuple[ReadResult, Version]:
     """Read a version, and return it with the write that changes its notes as `edit` says.
 
     `place` has the bucket, the key and the id of the version, and `write` is the id of the write.
@@ -106,18 +105,13 @@ async def _read_change(
 
 
 async def _keep_chunks(
-    coordinator: Coordinator, found: ReadResult, draft: Draft, options: RequestOptions
-) -> tuple[tuple[str, ...], Draft]:
-    """Make the replicas keep the chunks that `draft` names until it is stored.
-
-    Return the names of the replicas, and the draft with the name of the upload that keeps them.
-    """
+    coordinator: Coordinator, found: ReadResult, draft: Version, options: RequestOptions
+) -> ReceivedBody:
+    """Make the replicas keep the chunks that `draft` names until it is stored."""
     if not draft.chunks:
-        return (), draft
+        return ReceivedBody(draft)
     terms = coordinator.terms(found.bucket, options, "write")
-    preference = coordinator.preferences.preference_list(
-        found.bucket.bucket_id, _record_of(found), terms.n, terms.strict
-    )
+    targets = coordinator.contents.targets(found.bucket, _record_of(found), terms)
     stored = StoredBody(
         size=draft.size,
         etag=draft.etag,
@@ -126,10 +120,7 @@ async def _keep_chunks(
         sizes=draft.sizes,
         holders=found.replicas,
     )
-    shared = await coordinator.bodies.share(
-        stored, Upload(body=stored), preference.names, preference.quorums(terms.w), draft.write
-    )
-    return preference.names, msgspec.structs.replace(draft, upload=shared.upload)
+    return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
 
 
 def _new_states(version: Version, texts: Mapping[str, str], now: int) -> Documents:
@@ -168,7 +159,7 @@ async def remove_version(
 async def replace_version(
     coordinator: Coordinator,
     found: ReadResult,
-    draft: Draft | None,
+    draft: Version | None,
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,

@@ -67,7 +67,7 @@ class AcceptorState(msgspec.Struct, frozen=True, array_like=True):
 
 
 @attrs.define
-class Proposal:
+class LayoutProposal:
     """A proposer's ballot, with the votes received so far."""
 
     version: int

@@ -14,14 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Set
 from functools import cached_property
+from typing import NamedTuple
 
 import attrs
 
-from dynamo.core.quorum import JointQuorum
+from dynamo.core.quorum import JointQuorum, majority
 
 
-@attrs.frozen
-class Target:
+class Target(NamedTuple):
     """A node to ask."""
 
     name: str
@@ -56,9 +56,21 @@ class PreferenceList:
         """Return one preference list for each ring that a write has to reach."""
         return (self,) if self.second_ring is None else (self, self.second_ring)
 
-    def owned_by(self, name: str) -> bool:
-        """Return True if the node is an owner in any of the rings."""
-        return any(name in half.owners for half in self.by_ring)
+    @cached_property
+    def all_owners(self) -> tuple[str, ...]:
+        """Return the owners in all rings."""
+        return tuple(dict.fromkeys(name for half in self.by_ring for name in half.owners))
+
+    @cached_property
+    def majorities(self) -> JointQuorum:
+        """Return the quorum of most owners in each ring."""
+        groups = [frozenset(half.owners) for half in self.by_ring]
+        return JointQuorum(tuple((group, majority(len(group))) for group in groups))
+
+    @cached_property
+    def names_in_ring(self) -> tuple[str, ...]:
+        """Return the names of the targets, without those of the second ring."""
+        return tuple(target.name for target in self.targets)
 
     @cached_property
     def names(self) -> tuple[str, ...]:
@@ -77,7 +89,7 @@ class PreferenceList:
         found = [owner for half in self.by_ring for owner in half.missed]
         mine = [target for half in self.by_ring if (target := half.target(coordinator)) is not None]
         found += [target.fallback_for for target in mine if target.fallback_for]
-        if not mine and not self.owned_by(coordinator):
+        if not mine and coordinator not in self.all_owners:
             found.append(self.owners[0])
         return list(dict.fromkeys(found))
 

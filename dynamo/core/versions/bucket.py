@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Literal
 
 import msgspec
@@ -108,7 +108,7 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
 
     def document(self, name: str) -> str:
         """Return the text of a document, "" if there is none."""
-        return text_of(self.documents, name)
+        return text_of(self.documents, name) if self.documents else ""
 
     def with_documents(self, stamp: int, texts: Mapping[str, str]) -> BucketProperties:
         """Return the properties with other texts for some documents. The text "" deletes one."""
@@ -116,7 +116,7 @@ class BucketProperties(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, documents=join_documents(self.documents, changed))
 
 
-class Bucket(msgspec.Struct, frozen=True, array_like=True):
+class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """A state of a bucket name."""
 
     name: str
@@ -142,7 +142,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     made: int = 0
     """Stamp of the creation of this generation. A change raises it above that of a rival."""
 
-    @property
+    @cached_property
     def is_there(self) -> bool:
         """Return True if the bucket exists."""
         return not self.deleted
@@ -176,7 +176,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
         stamp = self.stamp if self.deleted else self.since
         return wall_ms_of(stamp) if stamp else self.created_ms
 
-    @property
+    @cached_property
     def bucket_id(self) -> bytes:
         """Return the id under which the keys of this generation are stored, 8 bytes."""
         return _bucket_id(self.generation, self.name)

@@ -21,7 +21,7 @@ import attrs
 
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import BucketProperties
-from dynamo.core.versions.record import Draft, Record, Version
+from dynamo.core.versions.record import Record, Version, make_draft
 
 VERSIONING = "versioning"
 """Name of the bucket's document that has the state of versioning."""
@@ -57,7 +57,7 @@ def versioning_of(properties: BucketProperties) -> Versioning:
     If objects can be locked, versioning is enabled, although a client may have suspended it at the
     moment when another one allowed locks. Otherwise a write could replace a locked version.
     """
-    text = properties.document(VERSIONING)
+    text = properties.document(VERSIONING) if properties.documents else ""
     if text in ("", "Enabled"):
         return "Enabled" if text else ""
     return "Enabled" if can_lock(properties) else "Suspended"
@@ -139,9 +139,9 @@ def is_delete_marker(version: Version) -> bool:
     return DELETE_MARKER in version.meta
 
 
-def make_delete_marker(write: bytes) -> Draft:
+def make_delete_marker(write: bytes) -> Version:
     """Return the draft of a delete marker. `write` is the id of the client's request."""
-    return Draft(write=write, size=0, etag="", meta={DELETE_MARKER: ""})
+    return make_draft(write=write, size=0, etag="", meta={DELETE_MARKER: ""})
 
 
 @attrs.frozen

@@ -29,7 +29,6 @@ from dynamo.core.versions.hybrid_clock import DRIFT_MS_MAX, wall_ms_of
 from dynamo.core.versions.record import (
     EMPTY,
     RETRY_KEY_BYTES,
-    Draft,
     Record,
     Version,
     join_contexts,
@@ -44,7 +43,7 @@ CLOCKS_MS = 2000
 If two stamps are closer, nobody knows which of them is the later one."""
 
 
-def mark(draft: Draft) -> Draft:
+def mark(draft: Version) -> Version:
     """Return the draft of a write that is made while the node reaches too few members."""
     notes = join_documents(draft.notes, make_documents({NOTE: "true"}))
     return msgspec.structs.replace(draft, notes=notes)

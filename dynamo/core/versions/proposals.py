@@ -24,7 +24,7 @@ from dynamo.core.versions.file_versions import (
     id_behind,
     record_key,
 )
-from dynamo.core.versions.record import EMPTY, Draft, Position, Record
+from dynamo.core.versions.record import EMPTY, Position, Record, Version
 
 ACTOR = "if/version"
 """The actor of all conditional versions. Their counter is the ballot under which they were first
@@ -110,7 +110,7 @@ def place_behind(known: Record, newest: FileVersion | None, ballot: int = 0) -> 
 
 def propose_version(
     blank: Proposal,
-    draft: Draft,
+    draft: Version,
     stamp: int,
     known: Record,
     versioning: Versioning = "",
@@ -122,10 +122,10 @@ def propose_version(
     """
     ballot = blank.ballot
     if versioning == "Enabled":
-        made = Record({ACTOR: ballot}, (draft.version(ACTOR, ballot, stamp),))
+        made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
         return msgspec.structs.replace(blank, record=made, version_id=id_behind(newest, ballot))
     draft = msgspec.structs.replace(draft, follows=place_behind(known, newest, ballot))
-    made = Record({ACTOR: ballot}, (draft.version(ACTOR, ballot, stamp),))
+    made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
     record = known.merge(made, latest=True)
     return msgspec.structs.replace(blank, record=record, version_id=NULL if versioning else "")
 

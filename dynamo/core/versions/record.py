@@ -38,6 +38,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
+from typing import Any
 
 import msgspec
 
@@ -92,11 +93,18 @@ _NEVER = (-1, "")
 """Stands for the state of a lock that a version never had."""
 
 
-class Draft(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """A client's write before it gets a dot.
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """A write of a key, named by its dot `actor` and `counter`.
 
-    The content is either in `body`, or in chunks that are stored elsewhere.
+    Until it has a dot, it is a *draft*. Its content is either in `body`, or in chunks that are
+    stored elsewhere.
     """
+
+    actor: str
+    counter: int
+    stamp: int
+    """Hybrid clock reading of the write (`dynamo.core.versions.hybrid_clock`). A draft has one only
+    if it changes a stored version, whose stamp that is."""
 
     write: bytes
     """Id of the client's request. If a client retries a write through another coordinator, two
@@ -116,64 +124,6 @@ class Draft(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     chunks: tuple[bytes, ...] = ()
     """Digests of the chunks, in order."""
 
-    sizes: tuple[int, ...] = ()
-    """Length of each chunk, if several of them are shorter than `chunk_size`."""
-
-    notes: Documents = ()
-    """Metadata that clients may change later."""
-
-    upload: bytes = b""
-    """Name of the upload that has stored the chunks (`dynamo.core.chunk_uses`)."""
-
-    changes: int = 0
-    """The stamp of the version whose notes this write changes, 0 if the write is a new version."""
-
-    deleted: bool = False
-    """True if the write deletes the version that it changes, but none that is newer."""
-
-    follows: Position | None = None
-    """The place of a conditional version. None for a plain one, whose stamp gives it its place."""
-
-    def version(self, actor: str, counter: int, stamp: int) -> Version:
-        """Return the version to store, named by the dot `actor` and `counter`."""
-        return Version(
-            actor,
-            counter,
-            self.changes or stamp,
-            self.write,
-            self.size,
-            self.etag,
-            self.content_type,
-            self.meta,
-            self.body,
-            self.chunk_size,
-            self.chunks,
-            self.deleted,
-            sizes=self.sizes,
-            notes=self.notes,
-            follows=self.follows,
-        )
-
-
-class Version(msgspec.Struct, frozen=True, array_like=True):
-    """A write of a key, named by its dot `actor` and `counter`.
-
-    `Draft` explains the fields that have no text here.
-    """
-
-    actor: str
-    counter: int
-    stamp: int
-    """Hybrid clock reading of the write (`dynamo.core.versions.hybrid_clock`)."""
-
-    write: bytes
-    size: int
-    etag: str
-    content_type: str = ""
-    meta: dict[str, str] = {}
-    body: bytes = b""
-    chunk_size: int = 0
-    chunks: tuple[bytes, ...] = ()
     deleted: bool = False
     """True for a delete in a bucket that keeps only the latest version."""
 
@@ -182,8 +132,18 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     (`dynamo.storage.records.bodies`)."""
 
     sizes: tuple[int, ...] = ()
+    """Length of each chunk, if several of them are shorter than `chunk_size`."""
+
     notes: Documents = ()
+    """Metadata that clients may change later."""
+
     follows: Position | None = None
+    """The place of a conditional version. None for a plain one, whose stamp gives it its place."""
+
+    def named(self, actor: str, counter: int, stamp: int) -> Version:
+        """Return this draft with the dot `actor` and `counter`, and with `stamp` if it has none."""
+        stamp = self.stamp or stamp
+        return msgspec.structs.replace(self, actor=actor, counter=counter, stamp=stamp)
 
     @property
     def id(self) -> str:
@@ -221,24 +181,12 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             return self
         return msgspec.structs.replace(self, body=b"", chunks=(), sizes=(), stripped=True)
 
-    def change(self, write: bytes, notes: Documents) -> Draft:
+    def change(self, write: bytes, notes: Documents) -> Version:
         """Return the write that adds `notes` to this version, or newer states of its notes."""
-        return Draft(
-            write=write,
-            size=self.size,
-            etag=self.etag,
-            content_type=self.content_type,
-            meta=self.meta,
-            body=self.body,
-            chunk_size=self.chunk_size,
-            chunks=self.chunks,
-            sizes=self.sizes,
-            notes=join_documents(self.notes, notes),
-            changes=self.stamp,
-            follows=self.follows,
-        )
+        notes = join_documents(self.notes, notes)
+        return msgspec.structs.replace(self, actor="", counter=0, write=write, notes=notes)
 
-    def removal(self, write: bytes, stamp: int) -> Draft:
+    def removal(self, write: bytes, stamp: int) -> Version:
         """Return the write that deletes this version, but no newer one.
 
         If somebody has changed a lock of the version since it was read, it is not deleted.
@@ -251,12 +199,12 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             for note in self.notes
             if note.name in LOCKS
         ]
-        return Draft(
+        return make_draft(
             write=write,
             size=0,
             etag=self.etag,
             notes=join_documents(self.notes, (Document(REMOVED, stamp, ""),), seen),
-            changes=self.stamp,
+            stamp=self.stamp,
             deleted=True,
             follows=self.follows,
         )
@@ -281,6 +229,11 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         lows = [start - first_start, *([0] * (last - first))]
         highs[-1] = stop - last_start
         return list(zip(range(first, last + 1), lows, highs, strict=True))
+
+
+def make_draft(*, write: bytes, size: int, etag: str, stamp: int = 0, **fields: Any) -> Version:
+    """Return a version that has no dot yet. `fields` are its other fields."""
+    return Version("", 0, stamp, write, size, etag, **fields)
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
@@ -350,7 +303,10 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
         None if it is not among these.
         """
-        return next((v.strip() for v in self.versions if v.write == write), None)
+        for version in self.versions:
+            if version.write == write:
+                return version.strip()
+        return None
 
     def has_write(self, write: bytes) -> bool:
         """Return True if the record knows this write, even if it was replaced.
@@ -403,7 +359,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     def put(
         self,
-        draft: Draft | None,
+        draft: Version | None,
         *,
         actor: str,
         stamp: int,
@@ -442,7 +398,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         if draft is None:
             made = Version(actor, counter, stamp, write, 0, "", deleted=True)
         else:
-            made = draft.version(actor, counter, stamp)
+            made = draft.named(actor, counter, stamp)
         if latest:
             # The caller advances its clock past all stamps held here, so the new version wins.
             kept = [_latest_of([*self.versions, made])]
@@ -475,8 +431,12 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         if not self.has_history() and len(other.versions) < 2 > len(other.context):
             return other  # The key's first write, a frequent case that needs no merging.
         # If content was left out here, `other` may have it.
-        if self.has_same_versions(other) and not any(v.stripped for v in self.versions):
-            return self
+        if self.has_same_versions(other):
+            for version in self.versions:
+                if version.stripped:
+                    break
+            else:
+                return self
         union = join_contexts(self.context, other.context)
         mine = {(v.actor, v.counter): v for v in self.versions}
         theirs = {(v.actor, v.counter): v for v in other.versions}

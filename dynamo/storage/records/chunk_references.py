@@ -21,7 +21,7 @@ import struct
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 
-from dynamo.core.versions.record import Draft, Record, Version
+from dynamo.core.versions.record import Record, Version
 from dynamo.storage.disk.engine import Transaction, View
 from dynamo.storage.records import accounting, row_keys
 from dynamo.storage.records.accounting import ChunkLists, CommitEffects
@@ -87,7 +87,7 @@ def _count(
     effects.unused += [d for d in sorted(less) if not accounting.change_references(txn, d, -1)]
 
 
-def note_chunks(effects: CommitEffects, came: Iterable[Draft | Version], kept: Record) -> None:
+def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
     """Note the chunks of versions that came in.
 
     `kept` is the record that is stored now. It lacks those versions that a newer one has replaced.
@@ -100,7 +100,7 @@ def note_chunks(effects: CommitEffects, came: Iterable[Draft | Version], kept: R
                 effects.unused += [digest for digest in version.chunks if digest not in named]
 
 
-def has_many_chunks(versions: Iterable[Draft | Version]) -> bool:
+def has_many_chunks(versions: Iterable[Version]) -> bool:
     """Return True if the chunks of new versions must be counted before these are stored."""
     return bool([version for version in versions if len(version.chunks) > AT_ONCE])
 

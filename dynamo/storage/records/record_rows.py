@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dynamo.core.versions.record import EMPTY, Context, Draft, Record
+from dynamo.core.versions.record import EMPTY, Context, Record, Version, make_draft
 from dynamo.core.versions.size_limits import check_growth
 from dynamo.storage.disk.engine import Transaction, View
 from dynamo.storage.records import (
@@ -88,7 +88,7 @@ def load_both(
 def write_version(
     txn: Transaction,
     known: Record,
-    draft: Draft | None,
+    draft: Version | None,
     actor: str,
     stamp: int,
     context: Context | None,
@@ -147,7 +147,7 @@ def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, st
     """
     if txn.get(table, row) is None:
         return EMPTY
-    draft = Draft(write=b"", size=0, etag="")
+    draft = make_draft(write=b"", size=0, etag="")
     return Record(write_version(txn, EMPTY, draft, actor, stamp, None, False, b"").context)
 
 

@@ -30,7 +30,7 @@ from twisted.python.failure import Failure
 from dynamo.core.barriers import GracePeriods, KeyWatches
 from dynamo.core.chunk_uses import ChunkUses
 from dynamo.core.versions.proposals import DECIDED
-from dynamo.core.versions.record import EMPTY, Context, Draft, Record, Version, join_contexts
+from dynamo.core.versions.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.core.versions.reservations import NOTHING_CLAIMED, ClaimedDots
 from dynamo.core.versions.size_limits import VERSIONS_MANY
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NoSuchBucket
@@ -321,7 +321,7 @@ class RecordStore:
         self,
         bucket_id: bytes,
         key: bytes,
-        draft: Draft | None,
+        draft: Version | None,
         *,
         actor: str,
         stamp: int,
@@ -625,7 +625,7 @@ class RecordStore:
     def submit_versions(
         self,
         place: tuple[bytes, bytes],
-        came: Sequence[Draft | Version],
+        came: Sequence[Version],
         tables: Sequence[str],
         work: Callable[[Transaction, CommitEffects], T],
         *,

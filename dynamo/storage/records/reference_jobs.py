@@ -22,7 +22,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
 
 from dynamo.core.barriers import GracePeriods, KeyWatches
-from dynamo.core.versions.record import Draft, Record, Version
+from dynamo.core.versions.record import Record, Version
 from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.log import make_logger
 from dynamo.storage.disk.chunks import Chunks
@@ -76,7 +76,7 @@ class ReferenceJobs:
     def store(
         self,
         place: Place,
-        came: Sequence[Draft | Version],
+        came: Sequence[Version],
         tables: Sequence[str],
         work: Work[T],
         latest: bool = False,
@@ -111,7 +111,7 @@ class ReferenceJobs:
             self.grace.leave(since)
 
     def _read(
-        self, place: Place, came: Sequence[Draft | Version], tables: Sequence[str], latest: bool
+        self, place: Place, came: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
         """Return the chunks to count, as lists and in groups. Any thread may call this."""
         if self.is_deleted(place[0]):
@@ -225,10 +225,10 @@ class ReferenceJobs:
         )
 
 
-def _is_new(came: Draft | Version, kept: Record, latest: bool) -> bool:
+def _is_new(came: Version, kept: Record, latest: bool) -> bool:
     """Return False if a record would not take a version, because it has seen a later one."""
-    if isinstance(came, Draft):
-        return True
+    if not came.actor:
+        return True  # This is a draft.
     merged = kept.merge(Record({came.actor: came.counter}, (came,)), latest=latest)
     return came.chunks in merged.chunk_lists()
 

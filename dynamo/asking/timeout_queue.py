@@ -20,23 +20,23 @@ T = TypeVar("T")
 class Timeout:
     """The timeout of one operation."""
 
-    __slots__ = ("_late", "at")
+    __slots__ = ("at", "late")
 
     def __init__(self, at: float, late: Callable[[], None]) -> None:
         self.at = at
-        self._late: Callable[[], None] | None = late
+        self.late: Callable[[], None] | None = late
 
     def active(self) -> bool:
         """Return True if the timeout can still fire."""
-        return self._late is not None
+        return self.late is not None
 
     def cancel(self) -> None:
         """Prevent the timeout from firing."""
-        self._late = None
+        self.late = None
 
     def fire(self) -> None:
         """Call the callback, unless the timeout was cancelled."""
-        late, self._late = self._late, None
+        late, self.late = self.late, None
         if late is not None:
             late()
 
@@ -45,7 +45,7 @@ class TimeoutQueue:
     """A queue of timeouts of `seconds` each, the oldest first. `clock` is the reactor."""
 
     def __init__(self, clock: IReactorTime, seconds: float) -> None:
-        self._clock = clock
+        self.clock = clock
         self.seconds = seconds
         self._watched: deque[Timeout] = deque()
         self._ticking = False
@@ -53,14 +53,14 @@ class TimeoutQueue:
     def start_timeout(self, late: Callable[[], None]) -> Timeout:
         """Call `late` after this queue's number of seconds, unless the result is cancelled."""
         watched = self._watched
-        while watched and not watched[0].active():
+        while watched and watched[0].late is None:
             # Operations mostly end in the order in which they began.
             watched.popleft()
-        watch = Timeout(self._clock.seconds() + self.seconds, late)
+        watch = Timeout(self.clock.seconds() + self.seconds, late)
         watched.append(watch)
         if not self._ticking:
             self._ticking = True
-            self._clock.callLater(self.seconds, self._tick)
+            self.clock.callLater(self.seconds, self._tick)
         return watch
 
     def with_timeout(self, asked: Deferred[T], too_late: Callable[[], T]) -> Deferred[T]:
@@ -88,11 +88,11 @@ class TimeoutQueue:
             watch.fire()
 
     def _tick(self) -> None:
-        watched, now = self._watched, self._clock.seconds()
+        watched, now = self._watched, self.clock.seconds()
         try:
-            while watched and (watched[0].at <= now or not watched[0].active()):
+            while watched and (watched[0].at <= now or watched[0].late is None):
                 watched.popleft().fire()
         finally:
             self._ticking = bool(watched)
             if watched:
-                self._clock.callLater(max(0.0, watched[0].at - now), self._tick)
+                self.clock.callLater(max(0.0, watched[0].at - now), self._tick)

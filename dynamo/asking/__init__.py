@@ -1,0 +1,1 @@
+"""Asking several nodes and waiting for enough of them, within time limits."""
