@@ -188,10 +188,10 @@ class Upgrade:
 
 
 def fields_of(value: Any, at: str = "") -> list[str]:
-    """Return the paths of all fields in JSON. Maps whose keys are names of nodes count as one."""
+    """Return the paths of all fields in JSON. A part whose keys vary counts as one field."""
     if isinstance(value, list):
         return [field for each in value for field in fields_of(each, at)]
-    if not isinstance(value, dict) or at.endswith(("clocks", "context", "packets", "dropped")):
+    if not isinstance(value, dict) or at.endswith(("clocks", "context", ".gossip", ".change")):
         return [f"{at} {value}" if at in (".code", ".error") else at]
     named = {name: each for name, each in value.items() if name[:2] not in NAMES}
     return [at, *(f for name, each in named.items() for f in fields_of(each, f"{at}.{name}"))]
@@ -387,3 +387,28 @@ async def test_versions_and_parts_of_s3_survive_an_upgrade(tmp_path: Path, relea
                 assert (await s3(node, "GET", "/k")).body == body
                 for version, kept in versions.items():
                     assert (await s3(node, "GET", f"/k?versionId={version}")).body == kept
+
+
+@pytest.mark.long
+@pytest_twisted.ensureDeferred
+async def test_a_member_that_is_down_does_not_count_as_a_release_before_its_own(
+    tmp_path: Path,
+) -> None:
+    """The cluster has run both old releases. No old member answers any more to say so."""
+    cluster = Cluster(tmp_path, settings=settings_of())
+    try:
+        for code in (unpack(FIRST, tmp_path), unpack("653158f5", tmp_path)):
+            for node in cluster.nodes.values():
+                node.code = code
+            await cluster.start()
+            await cluster.steady()
+            for node in cluster.nodes.values():
+                node.kill()
+        for name in ("n1", "n2"):
+            cluster[name].code = ROOT
+            cluster[name].start()
+        await cluster.together("n1", "n2")
+        made = await cluster.ask("n1", "PUT", "/v1/buckets/b", b'{"public": "read"}')
+        assert made.status == 201, made.body
+    finally:
+        await cluster.close()

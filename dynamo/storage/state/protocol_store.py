@@ -12,8 +12,9 @@ from dynamo.storage.disk.engine import Engine, Transaction
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.transaction import frees_space
 from dynamo.storage.records import accounting
+from dynamo.storage.state.node_state import FILE, RELEASE
 from dynamo.storage.state.store_format import raise_format
-from dynamo.wire.protocol import CONDITIONAL_WRITES
+from dynamo.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
 from dynamo.wire.row_codec import Codec
 
 OLDEST_ROW = b"oldest protocol"
@@ -63,7 +64,7 @@ class ProtocolStore:
         A corrupt row counts as missing, because the other members tell both again.
         """
         members = self._read(MEMBERS_ROW)
-        known = KNOWN.decode(members) if members else KnownVersions()
+        known = KNOWN.decode(members) if members else KnownVersions(met=self._met_here())
         return int.from_bytes(self._read(OLDEST_ROW)), known
 
     def save_oldest(self, version: int) -> Deferred[None]:
@@ -88,12 +89,18 @@ class ProtocolStore:
             frees_space(lambda txn: accounting.write_fact(txn, MEMBERS_ROW, data))
         )
 
+    def _met_here(self) -> tuple[int, ...]:
+        """Return the version of commit 653158f5 if that has used the store before this release."""
+        is_older = self._read(RELEASE) in (b"", b"0.1.0")
+        # The first release has never written this row.
+        return (RESERVED_DOTS,) if is_older and self._read(FILE) else ()
+
     def _read(self, row: bytes) -> bytes:
         try:
             return accounting.read_fact(self.engine.view(), row) or b""
         except Corrupt as error:
             log.error(
-                "The stored versions of the protocol are corrupt. Other members are asked: {e}",
+                "A stored fact about releases is corrupt. Other members are asked: {e}",
                 e=error,
             )
             return b""
