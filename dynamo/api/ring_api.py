@@ -83,6 +83,9 @@ class RingApi:
     copies: int
     """Copies of each file that the ring should have (Dynamo's N)."""
 
+    copy_counts: Callable[[], frozenset[int]] = frozenset
+    """Returns the different numbers of copies that buckets have."""
+
     _planning: bool = False
 
     app = ApiRoutes()
@@ -101,7 +104,7 @@ class RingApi:
         alive |= {name for name, word in words.items() if word in HERE}
         restoring = {name for name, member in members.items() if member.refill is not None}
         held, ring = _held(members.values()), self.view.ring
-        rates = _rates(self.underway())
+        rates, least = _rates(self.underway()), min(self.copy_counts(), default=None)
         made = await self._compute_plan(
             lambda: plan(
                 ring,
@@ -111,6 +114,7 @@ class RingApi:
                 rates=rates,
                 limit=limit,
                 restoring=restoring,
+                copies_least=least,
             )
         )
         why = why_not(change, layout, words, self.copies, self.view.name)

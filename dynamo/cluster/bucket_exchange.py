@@ -22,9 +22,11 @@ STORE_S = 0.3
 """Seconds after which states are used although they are not on disk yet."""
 
 
-async def fetch_buckets(replica: Replica, buckets: BucketTable, clock: IReactorTime) -> bool:
-    """Take over the states that a member knows. Return False if not all are on disk yet."""
-    after, done, is_stored = "", False, True
+async def fetch_buckets(
+    replica: Replica, buckets: BucketTable, clock: IReactorTime
+) -> list[Bucket]:
+    """Take over the states that a member knows. Return those of this node that the member lacks."""
+    after, done, theirs = "", False, dict[str, Bucket]()
     while not done:
         reply = await replica.call(BucketList(after))
         if not isinstance(reply, BucketsReply):
@@ -34,28 +36,27 @@ async def fetch_buckets(replica: Replica, buckets: BucketTable, clock: IReactorT
         if reply.buckets:
             if reply.buckets[-1].name <= after:
                 raise PeerBroke(replica.name, "lists the same buckets and keys again and again")
-            is_stored = await _take(reply.buckets, buckets, clock) and is_stored
+            await _take(reply.buckets, buckets, clock)
+            theirs.update((state.name, state) for state in reply.buckets)
             after = reply.buckets[-1].name
         done = reply.done or not reply.buckets
-    return is_stored
+    return [ours for name, ours in sorted(buckets.states.items()) if theirs.get(name) != ours]
 
 
-async def send_buckets(replica: Replica, buckets: BucketTable) -> None:
-    """Give a member the states that this node has stored, as far as its disk takes them."""
-    ours = [buckets.states[name] for name in sorted(buckets.states)]
+async def send_buckets(replica: Replica, states: list[Bucket]) -> None:
+    """Give a member these states, as far as its disk takes them."""
     with suppress(StorageFault):
-        while ours:
-            page = first_page(ours)
+        while states:
+            page = first_page(states)
             await replica.call(BucketMerge(page))
-            del ours[: len(page)]
+            states = states[len(page) :]
 
 
-async def _take(states: Sequence[Bucket], buckets: BucketTable, clock: IReactorTime) -> bool:
-    news = [state for state in states if (held := buckets.stored(state.name)).merge(state) != held]
+async def _take(states: Sequence[Bucket], buckets: BucketTable, clock: IReactorTime) -> None:
+    pairs = ((state, buckets.stored(state.name)) for state in states)
+    news = [state for state, held in pairs if state != held and held.merge(state) != held]
     try:
         if news:
             await buckets.merge(news).addTimeout(STORE_S, clock)
     except (StorageFault, Overloaded, TimeoutError):
         buckets.hold(news)
-        return False
-    return True

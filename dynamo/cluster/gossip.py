@@ -226,10 +226,11 @@ class GossipProtocol(DatagramProtocol):
         """Report whether a request of the store to a member was answered."""
         self._obey(self._swim.report_request(self._clock.seconds(), name, ok))
 
-    def remind(self, name: str) -> Deferred[None]:
+    def remind(self, name: str, *, is_deaf: bool = False) -> Deferred[None]:
         """Tell a member that it has missed a change (`dynamo.core.swim.reminders`).
 
         The result fires when the member has answered, or is suspected and has had its time.
+        `is_deaf` is True if the member is known to drop reminders.
         """
         self._reminders_begun += 1
         number = self._reminders_begun % NUMBER_MAX + 1
@@ -237,7 +238,7 @@ class GossipProtocol(DatagramProtocol):
         # The machine is not woken while this node's own disk hangs.
         ended.addTimeout(2 * self._swim.reminder_s, self._clock, lambda result, seconds: None)
         ended.addBoth(self._forget_reminder, number)
-        self._obey(self._swim.remind(self._clock.seconds(), name, number))
+        self._obey(self._swim.remind(self._clock.seconds(), name, number, is_deaf=is_deaf))
         return ended
 
     def _forget_reminder(self, result: Any, number: int) -> Any:

@@ -63,6 +63,7 @@ from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import BucketTable, NodeState
 from dynamo.wire.gossip_codec import BadDatagram, GossipCodec, decode_state, encode_state
 from dynamo.wire.node_info import NodeInfo
+from dynamo.wire.protocol import RESERVED_DOTS
 
 EVENTS_KEPT = 100
 """Number of latest member events that `Membership.events` holds."""
@@ -303,7 +304,10 @@ class Membership:
             self.gossip.report_request(name, False)
 
     def remind(self, name: str) -> Deferred[None]:
-        return self.gossip.remind(name)
+        # A member that has just appeared most likely gets the change in a moment.
+        is_older = self.protocol.version_of(name) <= RESERVED_DOTS
+        is_deaf = is_older and self.peers.standing(name) is not Standing.GREETING
+        return self.gossip.remind(name, is_deaf=is_deaf)
 
     def watch_members(self, changed: Callable[[str, Word], None]) -> None:
         self._watchers.append(changed)

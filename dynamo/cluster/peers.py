@@ -494,18 +494,17 @@ class PeerTable:
             await self._learn(known.replica, hello)
             await self._protocol.note_hello(known.member, hello)
             differs = hello.buckets != self._buckets.digest()
-            is_stored = not differs or await fetch_buckets(
-                known.replica, self._buckets, self._clock
+            lacked = (
+                await fetch_buckets(known.replica, self._buckets, self._clock) if differs else []
             )
             if known.missed == missed:
                 self._learnt(name)
-            if differs:
-                await send_buckets(known.replica, self._buckets)
+            await send_buckets(known.replica, lacked)
             known.info, known.silent, known.failure = hello, False, ""
             self._revise(known)
             if known.appeared == appeared:
                 before = known.standing
-                again = self._greeted(known, hello, is_stored=is_stored)
+                again = self._greeted(known, hello)
         except DynamoError as error:
             log.debug("The handshake with {name} failed: {why}", name=name, why=error)
             known.silent, known.failure = (
@@ -564,7 +563,7 @@ class PeerTable:
         if not known.standing.is_greeted:
             self._complain(known.member.name)
 
-    def _greeted(self, known: PeerState, hello: NodeInfo, *, is_stored: bool) -> float | None:
+    def _greeted(self, known: PeerState, hello: NodeInfo) -> float | None:
         """Note that a handshake has succeeded. Return the seconds until the next one, or None."""
         doubt_s = known.doubted_until - self._clock.seconds()
         is_clear = doubt_s <= 0 and known.member.liveness is Liveness.ALIVE
@@ -573,7 +572,7 @@ class PeerTable:
             return REASK_S
         if doubt_s > 0:
             return max(doubt_s, SOON_S)
-        return None if is_stored and not hello.moved.hindrance else TROUBLE_S
+        return TROUBLE_S if self._buckets.unstored or hello.moved.hindrance else None
 
     def _problem(self, known: PeerState, hello: NodeInfo) -> str:
         mine = self._mine

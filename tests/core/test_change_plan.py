@@ -333,3 +333,12 @@ def test_other_changes_are_refused_only_while_a_ring_is_draining() -> None:
         assert why_not(change, STEADY, ALIVE, 3, "a") is None
         assert why_not(change, COMING, ALIVE, 3, "a") is None
         assert "Try again" in (why_not(change, GOING, ALIVE, 3, "a") or "")
+
+
+def test_a_plan_knows_that_a_dead_member_may_have_the_only_copy() -> None:
+    ring, known = Ring(plain("abcd"), 64, 3), {"alive": set("abc"), "held": {}, "rates": RATES}
+    lowest = [
+        plan(ring, plain("abc"), limit=0, copies_least=least, **known).lowest_copies
+        for least in (None, 2, 1)
+    ]
+    assert lowest == [2, 1, 0]

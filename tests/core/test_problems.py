@@ -222,3 +222,10 @@ def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
         ("disk_full", 1),
         ("not_joined", 0),
     ]
+
+
+def test_a_member_that_may_have_the_only_copy_is_not_called_harmless() -> None:
+    away = (Neighbour(name="n2", away_s=5.0),)
+    (problem,) = find_problems(attrs.evolve(WELL, neighbours=away, copies_least=1))
+    assert "nothing is lost" not in problem.says
+    assert "would be lost" in problem.do[1].text

@@ -142,7 +142,9 @@ def replace(session: Session, name: str) -> None:
     click.echo(
         f"""\
 An empty node of the same name takes the place of {printable(name)}. It gets its data from the
-others, about {size(member["bytes"])}.
+others, about {size(member["bytes"])}. Files of which no other node has a copy are lost
+then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
+machine instead.
 
 If you have made the cluster with `dynamo init`, run `dynamo invite` on another node. It prints a
 command for the new machine. Add this to it:

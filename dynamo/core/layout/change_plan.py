@@ -140,13 +140,15 @@ def plan(
     rates: Rates,
     limit: int,
     restoring: AbstractSet[str] = frozenset(),
+    copies_least: int | None = None,
 ) -> ChangePlan:
     """Return the cost of changing the ring `before` to one with `members`.
 
     This takes as long as building a ring. `alive` has the members whose copies count. `held` has
     what members report to hold. It must leave out members whose report is known to be wrong, for
     example after the loss of a disk. At most `limit` moves are listed. `restoring` has the members
-    that recover lost data, so their present copies are not complete.
+    that recover lost data, so their present copies are not complete. `copies_least` is the lowest
+    number of copies that a bucket has.
     """
     after = Ring(members, before.partitions, before.copies)
     objects_each, bytes_each = _copy_size(before, held)
@@ -155,8 +157,8 @@ def plan(
     lowest = before.copies
     for partition in range(before.partitions):
         old, new = _owners(before, partition), _owners(after, partition)
-        whole = sum(o in alive and o not in restoring for o in old)
-        lowest = min(lowest, whole, sum(o in alive for o in new))
+        whole = sum(o in alive and o not in restoring for o in old[:copies_least])
+        lowest = min(lowest, whole, sum(o in alive for o in new[:copies_least]))
         for source, target in _transfers(old, new, alive):
             takes[target] += 1
             if len(listed) < limit:

@@ -157,6 +157,8 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
     long = ", for over an hour" if other.away_s >= GONE_FOR_GOOD_S else ""
     serves = seen.joined and seen.alive >= seen.needed and not seen.partitions.unreadable
     harmless = " Nothing is refused, nothing is lost." if serves else ""
+    if serves and _may_lack_files(seen) and seen.copies_least < seen.copies:
+        harmless = " Some files of buckets with fewer copies may be out of reach."
     kept = "Other nodes keep what is written for it."
     if other.kept:
         verb = "is" if other.kept == 1 else "are"
@@ -168,6 +170,11 @@ def _away(seen: Snapshot, other: Neighbour) -> Problem:
     if other.is_removed:
         says, do = _removal(seen, other.name)
     return Problem("node_away", "warn", other.name, says, kept, do)
+
+
+def _may_lack_files(seen: Snapshot) -> bool:
+    """Return True if all copies of some files may be on members that are away."""
+    return 0 < seen.copies_least <= sum(other.away_s > 0 for other in seen.neighbours)
 
 
 def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
@@ -194,7 +201,8 @@ def _if_gone(seen: Snapshot, name: str) -> Remedy:
     else:  # No other node could take its copies, or too few are left to change the ring.
         advice, verb = "let an empty node take its place. This says how.", "replace"
     risk = ""
-    if len(away) > 1 or seen.copies_least == 1:
+    # Two members may be the only ones that have acknowledged a write.
+    if len(away) > 1 or _may_lack_files(seen):
         risk = "Some files may have no copy on the nodes that are up, and would be lost. "
     command = f"dynamo ring {verb} {quote(name)} --node {seen.node}"
     return Remedy(f"{risk}If {name} is gone for good with its disk, {advice}", command)
@@ -274,7 +282,13 @@ def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
             seen.name,
             f"Anybody who reaches {seen.open_at} can act as a member of this cluster.",
             "A stranger can read, change and delete all files.",
-            (Remedy("Give cluster.secret the same long random text on all nodes."),),
+            (
+                Remedy(
+                    "Give all nodes the same long random cluster.secret, in the three steps under "
+                    '"Changing secrets" in docs/SECURITY.md. In one step, the nodes could not talk '
+                    "to each other meanwhile, or decrypt their keys and files."
+                ),
+            ),
         )
     if seen.open_to_clients:
         yield Problem(

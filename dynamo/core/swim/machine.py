@@ -254,13 +254,14 @@ class SwimMachine:
                 self._prober.probe_soon(entry)
         return self._leave_call()
 
-    def remind(self, now: float, name: str, number: int) -> list[Effect]:
+    def remind(self, now: float, name: str, number: int, *, is_deaf: bool = False) -> list[Effect]:
         """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
 
-        `number` is above 0, and differs from that of every other reminder in progress.
+        `number` is above 0, and differs from that of every other reminder in progress. `is_deaf`
+        is True if the member is known to drop reminders.
         """
         if self._enter_call(now):
-            self._reminders.remind(name, number)
+            self._reminders.remind(name, number, is_deaf=is_deaf)
         else:
             self._local.effects.append(ReminderEnded(number))
         return self._leave_call()

@@ -42,6 +42,7 @@ class Waiting:
     """A reminder that is not answered yet."""
 
     name: str
+    suspect_after: int
     sent: int = 0
     suspected: int | None = None
     """The incarnation of the member that this node has suspected."""
@@ -63,17 +64,18 @@ class Reminders:
         self._verdicts = verdicts
         self._waiting: dict[int, Waiting] = {}
 
-    def remind(self, name: str, number: int) -> None:
+    def remind(self, name: str, number: int, *, is_deaf: bool = False) -> None:
         """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
 
         Nobody waits again for a suspect that has ignored a whole reminder. It has to refute first.
+        If `is_deaf`, the member is known to drop reminders, and is suspected at once.
         """
         entry = self._table.get(name)
         if entry is not None and entry.ignored == entry.member.order:
             self._send(entry, number)
             self._local.effects.append(ReminderEnded(number))
             return
-        self._waiting[number] = Waiting(name)
+        self._waiting[number] = Waiting(name, 0 if is_deaf else SUSPECT_AFTER)
         self.repeat(number)
 
     def complain(self, name: str) -> None:
@@ -93,7 +95,7 @@ class Reminders:
             entry.ignored = entry.member.order
             self._end(number)
         else:
-            if waiting.sent == SUSPECT_AFTER:
+            if waiting.sent == waiting.suspect_after:
                 waiting.suspected = entry.member.incarnation
                 if entry.member.liveness is Liveness.ALIVE:
                     self._verdicts.suspect(entry, refused=False)
