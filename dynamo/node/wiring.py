@@ -269,7 +269,9 @@ def build_apis(
         AccessApi(keys_api.describe, s3, config.cluster.name, partial(_addresses, view)).app,
         ProblemsApi(self_check.problems, self_check.partitions).app,
         ConsoleApi(view.name, config.cluster.name).app,
-        RingApi(view, changing, self_check.underway, aside, config.replication.n).app,
+        RingApi(
+            view, changing, self_check.underway, aside, config.replication.n, view.copy_counts
+        ).app,
         EventsApi(journal.events, feed, partial(_hear_all, view, journal)).app,
         RingOverviewApi(view, self_check.clock).app,
     )

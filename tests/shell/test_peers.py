@@ -519,3 +519,11 @@ def test_a_member_reports_its_release_disk_and_traffic_while_it_is_up() -> None:
     bench.peers.update_member(B.with_liveness(Liveness.DEAD), appeared=False)
     told = bench.status()
     assert (told.version, told.started, told.disk, told.traffic) == (None, None, None, None)
+
+
+def test_a_peer_gets_only_the_bucket_states_that_it_lacks() -> None:
+    bench = Bench(ONE, TWO)
+    _, b = bench.take(B)
+    b.buckets = table(TWO, THREE)
+    b.says()
+    assert [op.buckets for op in b.called if isinstance(op, peer_messages.BucketMerge)] == [(ONE,)]
