@@ -29,6 +29,11 @@ _FIX_CONFIGURATION = Remedy(
     "Give the node that differs the cluster.name, cluster.partitions, cluster.secret and "
     "replication.n of the nodes that have the files, and a release that fits theirs."
 )
+_GIVE_SECRET = Remedy(
+    'Give all nodes the same long random cluster.secret, in the three steps under "Changing '
+    'secrets" in docs/SECURITY.md. In one step, the nodes could not talk to each other meanwhile, '
+    "or decrypt their keys and files."
+)
 _CHECK_SEEDS = Remedy(
     "If this lasts, check that cluster.seeds names members that are running, and that firewalls "
     "pass TCP and UDP between the cluster ports."
@@ -282,13 +287,7 @@ def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
             seen.name,
             f"Anybody who reaches {seen.open_at} can act as a member of this cluster.",
             "A stranger can read, change and delete all files.",
-            (
-                Remedy(
-                    "Give all nodes the same long random cluster.secret, in the three steps under "
-                    '"Changing secrets" in docs/SECURITY.md. In one step, the nodes could not talk '
-                    "to each other meanwhile, or decrypt their keys and files."
-                ),
-            ),
+            (_GIVE_SECRET,),
         )
     if seen.open_to_clients:
         yield Problem(
