@@ -4,6 +4,7 @@ GET /healthz                    200 if the process is up
 GET /readyz                     200 if the node can serve clients, else 503 and the reason
 GET /metrics                    metrics in Prometheus' text format
 GET /v1/cluster                 all known members, and the change of the ring in progress
+GET /v1/room                    used and free room, the largest buckets, growth, and a forecast
 GET /v1/ring/{bucket}/{key}     the key's partition and owners, and what each replica holds
 GET /v1/repair                  when each partition was last equal on all its owners
 GET /v1/background              the background tasks, and the share of time that they get
@@ -15,7 +16,7 @@ POST /v1/background/{task}/resume   let a paused or hurried task run normally ag
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, Protocol
 
 import attrs
 import msgspec
@@ -44,6 +45,16 @@ from dynamo.interfaces import RingChangeControl, RingChangeStatus
 from dynamo.wire.peer_messages import InspectReply
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
+
+
+class RoomSource(Protocol):
+    """The part of a node that knows the room of the cluster."""
+
+    async def report(self) -> dict[str, Any]:
+        """Return the answer of `GET /v1/room`."""
+
+    async def count_for_metrics(self) -> None:
+        """Bring the metrics of the buckets up to date."""
 
 
 @attrs.define(eq=False)
@@ -76,6 +87,8 @@ class OperatorApi:
 
     clock: Any = None
     """The reactor, or a clock in its place for tests."""
+
+    room: RoomSource | None = None
     _scraped: SharedPage = attrs.field(init=False)
     _compared: SharedPage = attrs.field(init=False)
 
@@ -105,7 +118,13 @@ class OperatorApi:
 
     @app.route("/metrics", methods=["GET"])
     async def scrape(self, request: Request) -> Answer:
+        if self.room is not None:
+            await self.room.count_for_metrics()
         return Answer(200, TEXT, await self._scraped.get())
+
+    @app.route("/v1/room", methods=["GET"])
+    async def room_report(self, request: Request) -> Answer:
+        return json_answer({} if self.room is None else await self.room.report())
 
     @app.route("/v1/cluster", methods=["GET"])
     async def cluster(self, request: Request) -> Answer:

@@ -16,6 +16,7 @@ from dynamo.cli.health import (
     find_problems,
     state_of,
 )
+from dynamo.cli.room import room_sentences
 from dynamo.cli.session import Session, with_cluster
 from dynamo.cli.terminal import STYLES, print_table, print_text
 from dynamo.cli.words import MISSING, names, number, plural, printable
@@ -30,7 +31,7 @@ HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "KEEPS", "VERSION")
 @click.option("--all", "everybody", is_flag=True, help="List all nodes, also if they are well.")
 @with_cluster
 def command(session: Session, everybody: bool) -> None:
-    """Say if the cluster is well, and who is in it.
+    """Say if the cluster is well, who is in it, and how much room it has.
 
     COPIES counts the files of which a node has a copy. KEEPS counts the writes that it keeps for
     nodes that are away. The exit status is 0 if all is well, 10 if somebody should act, and 11 if
@@ -64,6 +65,9 @@ def command(session: Session, everybody: bool) -> None:
         print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
+    room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
+    for line in room_sentences(room.json()) if room.status == 200 else ():
+        print_text(line)
     if worst is not None:
         _advise(worst)
     more = len(problems) - (worst is not None)

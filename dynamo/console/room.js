@@ -1,0 +1,114 @@
+// The room of the cluster: how much is used, by which buckets, how it grew, and when it is full.
+import {html, nothing, svg} from "./vendor/lit-html.js";
+import {get} from "./api.js";
+import {redraw} from "./drawing.js";
+import {count, names, size} from "./format.js";
+
+const FRESH_MS = 15000;
+const BUCKETS_MAX = 4;
+const DAY_S = 86400;
+const SOON_S = 30 * DAY_S;
+const FAR_S = 5 * 365 * DAY_S;
+const WIDTH = 600;
+const HEIGHT = 72;
+
+let told = null;
+let error = null;
+let isDue = true;
+
+/** Return the card. While it is shown, it asks the node again from time to time. */
+export function roomCard() {
+  if (isDue) refresh();
+  // The visitor may not see the room, or the node has a release that does not know it.
+  if ([401, 403, 404].includes(error?.status)) return nothing;
+  const isKnown = told?.used != null && told.fits != null;
+  const why = error?.message ?? (told ? "The node does not know the room yet." : "Loading…");
+  return html`<section class="card room" aria-labelledby="room-title">
+    <link rel="stylesheet" href="console/room.css">
+    <div class="card-head"><h2 id="room-title">Room</h2>${isKnown ? outlook() : nothing}</div>
+    ${isKnown ? html`${usage()}<div class="room-parts">${buckets()}${growth()}</div>` : html`<p class="dim">${why}</p>`}
+  </section>`;
+}
+
+async function refresh() {
+  isDue = false;
+  try {
+    told = await get("v1/room", {signal: AbortSignal.timeout(FRESH_MS)});
+    error = null;
+  } catch (caught) {
+    error = caught;
+  }
+  redraw();
+  setTimeout(() => {
+    isDue = true;
+    redraw();
+  }, told?.used == null || error ? FRESH_MS / 5 : FRESH_MS);
+}
+
+function outlook() {
+  const {full_in_seconds: seconds, full_first: node} = told;
+  if (seconds == null) return html`<span class="dim">${told.growth ? "No disk is filling up." : ""}</span>`;
+  if (seconds >= FAR_S) return html`<span class="dim">At this pace it lasts for more than five years.</span>`;
+  return html`<span class=${seconds < SOON_S ? "warn" : "dim"}>At this pace ${node} is full in ${longTime(seconds)}.</span>`;
+}
+
+/** Return the largest buckets, and the others as one part. Each has the class of its colour. */
+function parts() {
+  const largest = told.buckets.slice(0, BUCKETS_MAX).filter(bucket => bucket.bytes > 0);
+  const listed = largest.map(({name, bytes}, index) => ({name, bytes, kind: `part-${index}`, isBucket: true}));
+  const others = told.bucket_count - largest.length;
+  const rest = told.used - largest.reduce((sum, bucket) => sum + bucket.bytes, 0);
+  return rest > 0 ? [...listed, {name: plural(others, "other"), bytes: rest, kind: "part-rest"}] : listed;
+}
+
+function usage() {
+  const {used, fits, copies, disks, not_counted: missing} = told;
+  let end = 0;
+  const pieces = parts().map(({bytes, kind}) => {
+    const [start, width] = [end, Math.max(100 * bytes / (used + fits), 0.3)];
+    end += width;
+    return svg`<rect class=${kind} x=${`${start}%`} width=${`${width}%`} height="100%"></rect>`;
+  });
+  return html`<p class="room-sum"><b>${size(used)}</b> used <span class="dim">·</span> <b>${size(fits)}</b> more fit</p>
+    <svg class="room-bar" height="10" aria-hidden="true">${pieces}</svg>
+    <p class="dim">${copies > 1 ? `Each file has ${copies} copies.` : ""} The disks have ${size(disks.free)} free of ${size(disks.size)}.
+      ${missing.length ? `That is without ${names(missing)}, whose room is not known now.` : ""}
+      ${error ? html`<span class="warn">These numbers may be old. ${error.message}</span>` : nothing}</p>`;
+}
+
+function buckets() {
+  const listed = parts();
+  if (!listed.length) return html`<p class="dim">No files yet.</p>`;
+  return html`<ul class="room-buckets" aria-label="Largest buckets">${listed.map(({name, bytes, kind, isBucket}) =>
+    html`<li><i class=${kind}></i><span class=${isBucket ? "" : "dim"} title=${name}>${name}</span><span>${size(bytes)}</span></li>`)}</ul>`;
+}
+
+function growth() {
+  if (!told.growth) return html`<p class="dim">The growth is known after the first hour.</p>`;
+  const {bytes, days} = told.growth;
+  const change = bytes ? `${bytes > 0 ? "grew" : "shrank"} by ${size(Math.abs(bytes))}` : "did not grow";
+  return html`<div class="room-growth"><p>Files ${change} in ${longTime(days * DAY_S)}.</p>${chart(told.history)}</div>`;
+}
+
+/** Return the used bytes over time as a line. Its axis begins at 0. */
+function chart(history) {
+  const times = history.map(sample => Date.parse(sample.at));
+  const [first, span] = [times[0], Math.max(times.at(-1) - times[0], 1)];
+  const highest = Math.max(...history.map(sample => sample.used), 1);
+  const points = history.map(({used}, index) =>
+    `${((times[index] - first) / span * WIDTH).toFixed(1)} ${(HEIGHT - 1 - used / highest * (HEIGHT - 3)).toFixed(1)}`);
+  const path = `M${points.join("L")}`;
+  return html`<svg class="sparkline" viewBox="0 0 ${WIDTH} ${HEIGHT}" preserveAspectRatio="none" aria-hidden="true">
+      ${svg`<path class="area" d=${`${path}V${HEIGHT}H0Z`}></path><path class="line" d=${path}></path>`}
+    </svg>
+    <p class="room-axis dim"><span>${size(history[0].used)}, ${longTime(span / 1000)} ago</span> <span>${size(told.used)} now</span></p>`;
+}
+
+const plural = (number, thing) => `${count(number)} ${thing}${number === 1 ? "" : "s"}`;
+
+function longTime(seconds) {
+  for (const [least, days, unit] of [[730, 365, "year"], [90, 30.4, "month"], [2, 1, "day"]]) {
+    if (seconds >= least * DAY_S) return plural(Math.round(seconds / DAY_S / days), unit);
+  }
+  return plural(Math.max(Math.round(seconds / 3600), 1), "hour");
+}

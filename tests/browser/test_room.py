@@ -1,0 +1,77 @@
+"""The card with the room of the cluster, on the first page."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from tests.browser.conftest import Open
+from tests.support.console_server import Handler
+from tests.support.made_up_cluster import MadeUpCluster
+
+GB = 10**9
+HOSTILE = "<img src=x onerror=alert(1)>" + "W" * 200
+
+
+def made_up_room(**changes: Any) -> dict[str, Any]:
+    """Return an answer of `GET /v1/room` for a cluster that has grown for six weeks."""
+    sizes = {"photos": 610, "backups": 380, HOSTILE: 120, "logs": 60, "site": 30}
+    today = datetime(2027, 1, 15, tzinfo=UTC)
+    return {
+        "used": 1200 * GB,
+        "fits": 2100 * GB,
+        "copies": 3,
+        "disks": {"size": 10_000 * GB, "free": 6400 * GB},
+        "not_counted": [],
+        "growth": {"bytes": 126 * GB, "days": 7.0},
+        "full_in_seconds": 117 * 86400,
+        "full_first": "n2",
+        "buckets": [{"name": name, "bytes": n * GB, "objects": n} for name, n in sizes.items()],
+        "bucket_count": 7,
+        "history": [
+            {"at": (today - timedelta(ago)).isoformat(), "used": (1200 - 18 * ago) * GB}
+            for ago in range(42, -1, -1)
+        ],
+        **changes,
+    }
+
+
+@pytest.fixture
+def room(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """Return what the server answers. A test may change it."""
+    told, others = made_up_room(), Handler._told
+
+    def answer(handler: Handler, parts: list[str], *more: Any) -> Any:
+        return told if parts == ["v1", "room"] else others(handler, parts, *more)
+
+    monkeypatch.setattr(Handler, "_told", answer)
+    return told
+
+
+@pytest.mark.parametrize("width", [1400, 400])
+def test_the_first_page_tells_the_room(show: Open, room: dict[str, Any], width: int) -> None:
+    page = show(MadeUpCluster(5), width=width)
+    page.wait_for_text("1.2 TB used")
+    text = " ".join(page.text(".room").split())
+    for words in (
+        "2.1 TB more fit",
+        "photos 610 GB",
+        f"{HOSTILE} 120 GB",
+        "3 others 30 GB",
+        "Files grew by 126 GB in 7 days.",
+        "444 GB, 42 days ago",
+        "At this pace n2 is full in 4 months.",
+    ):
+        assert words in text
+    assert page.js("document.querySelector('.room img')") is None
+    page.wait("document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_a_new_cluster_says_what_is_not_known_yet(show: Open, room: dict[str, Any]) -> None:
+    room.update(used=0, buckets=[], growth=None, full_in_seconds=None, not_counted=["n3"])
+    page = show(MadeUpCluster(3))
+    page.wait_for_text("No files yet.")
+    assert "The growth is known after the first hour." in page.text(".room")
+    assert "That is without n3" in page.text(".room")
