@@ -15,12 +15,12 @@ SECTIONS = {
     "Look": ("status", "doctor", "watch", "where"),
     "Files": ("ls", "cp", "rm", "link", "bucket", "connect"),
     "Access": ("login", "key"),
-    "Nodes": ("init", "invite", "ring", "wait", "unit", "demo"),
+    "Nodes": ("init", "invite", "expand", "ring", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
 
-SETUP = ("init", "invite", "demo")
+SETUP = ("init", "invite", "expand", "demo")
 """The verbs that are in `dynamo.cli.setup` instead."""
 
 

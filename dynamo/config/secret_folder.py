@@ -4,6 +4,7 @@
     admin          the admin token, on the node that has started the cluster
     first_key      the first access key, on the node that has made it; the node never reads it
     open_access    says that the node has joined a cluster without access keys
+    name           the name that `dynamo init` has given the cluster
     clients        the secret behind the certificates for clients, if the cluster has no secret
     ca.pem         the certificate authority that clients of this cluster can trust
     members.pem    the authority that members trust, unless the operator signs their certificates
@@ -39,6 +40,14 @@ def new_secret(random_bytes: Callable[[int], bytes]) -> str:
     text = base64.urlsafe_b64encode(random_bytes(SECRET_BYTES)).decode().rstrip("=")
     # Some commands would take a text that begins with a hyphen for an option.
     return text.replace("-", "x", 1) if text.startswith("-") else text
+
+
+def give_to_owner_of(model: Path, path: Path) -> None:
+    """Let the owner of `model` own a file that root has made. The node runs as that user."""
+    if os.geteuid() == 0:
+        owner = model.stat()
+        with suppress(OSError):  # Not every file system has owners.
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 @attrs.define
@@ -114,5 +123,7 @@ class SecretFolder:
             file.write(text)
             file.flush()
             os.fsync(file.fileno())
+        for made in (self.where, draft):
+            give_to_owner_of(self.data_dir, made)
         draft.replace(path)
         sync_directory(str(path.parent))

@@ -7,9 +7,12 @@ such as one from a release that made no secrets.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+import socket
+import ssl
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
+from typing import TypeVar
 
 import attrs
 
@@ -18,6 +21,8 @@ from dynamo.config.schema import Address
 PATIENCE_S = 3.0
 SEEDS_MAX = 16
 ANSWER_BYTES_MAX = 1024 * 1024
+
+T = TypeVar("T")
 
 
 @attrs.frozen
@@ -36,9 +41,42 @@ class SeedNews:
 
 def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedNews:
     """Return what the seeds tell a stranger. This blocks for a few seconds at most."""
-    with ThreadPoolExecutor(SEEDS_MAX) as threads:
-        told = list(threads.map(lambda seed: _ask(seed, cluster_name), list(seeds)[:SEEDS_MAX]))
+    told = _ask_each(seeds, lambda seed: _ask(seed, cluster_name))
     return max(told, key=attrs.astuple, default=SeedNews())
+
+
+def open_cluster_name(seeds: Iterable[Address]) -> str | None:
+    """Return the name of the seeds' cluster if one of them tells it without a secret."""
+
+    def ask(seed: Address) -> str | None:
+        status, body = _get(seed, "/peer/hello")
+        try:
+            return str(json.loads(body)["cluster_name"]) if status == 200 else None
+        except (ValueError, KeyError, TypeError):
+            return None
+
+    return next(filter(None, _ask_each(seeds, ask)), None)
+
+
+def is_certified_by(seeds: Iterable[Address], authority: bytes) -> bool:
+    """Return True if a seed shows a certificate of this authority, which is in PEM."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # A member's certificate has its name, and no address.
+    context.load_verify_locations(cadata=authority.decode())
+    return any(_ask_each(seeds, lambda seed: _shakes_hands(seed, context)))
+
+
+def _shakes_hands(seed: Address, context: ssl.SSLContext) -> bool:
+    try:
+        with socket.create_connection(seed, PATIENCE_S) as plain, context.wrap_socket(plain):
+            return True
+    except (OSError, UnicodeError):
+        return False
+
+
+def _ask_each(seeds: Iterable[Address], ask: Callable[[Address], T]) -> list[T]:
+    with ThreadPoolExecutor(SEEDS_MAX) as threads:
+        return list(threads.map(ask, list(seeds)[:SEEDS_MAX]))
 
 
 def serves_everybody(api: Address) -> bool:

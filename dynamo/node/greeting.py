@@ -35,8 +35,8 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
         if not secrets:
             yield (
                 f"`cluster.secret` is not set, so any machine that reaches {listen.cluster} can "
-                "read and change all data. Set the same secret on all nodes. docs/SECURITY.md says "
-                "how to do it without downtime."
+                "read and change all data. `dynamo expand` gives the cluster a secret. "
+                "docs/SECURITY.md says how to do it without downtime."
             )
         elif any(is_weak(secret) for secret in secrets):
             yield (

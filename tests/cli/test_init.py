@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from pathlib import Path
 
 import pytest
 
+from dynamo.cli.setup import address, expand
 from dynamo.config import Address, load, seed_inquiry
+from dynamo.config.first_start import with_secret
 from tests.support.fake_store import run_command
 
 SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
@@ -18,6 +21,8 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, tuple[int, bytes]]:
     """Return the answers of nodes to a stranger, by path. No request leaves this process."""
     told: dict[str, tuple[int, bytes]] = {}
     monkeypatch.setattr(seed_inquiry, "_get", lambda _, path: told.get(path, (None, b"")))
+    monkeypatch.setattr(seed_inquiry, "_shakes_hands", lambda *_: False)
+    monkeypatch.setattr(expand, "_other_members", lambda *_: [])
     return told
 
 
@@ -102,6 +107,96 @@ def test_a_configuration_is_never_replaced() -> None:
 def test_a_wrong_setting_writes_nothing(args: tuple[str, ...], why: str) -> None:
     assert why in init(*args)
     assert not Path("node.yaml").exists()
+
+
+def name_in(conf: str = "node.yaml") -> str:
+    return load(conf, host_name="host").cluster.name
+
+
+def test_a_new_cluster_gets_a_name_that_its_invitation_has(monkeypatch) -> None:
+    """`invite` finds the configuration from any folder."""
+    assert init() == ""
+    name = name_in()
+    assert re.fullmatch(r"[a-z]+-[a-z]+", name)
+    monkeypatch.chdir("/")
+    assert run_command("invite").stdout.endswith(f" --set cluster.name={name}\n")
+
+
+@pytest.mark.parametrize("args", [("--cluster", "007"), ("--set", "cluster.name=007")])
+def test_the_user_can_name_the_cluster(args: tuple[str, ...]) -> None:
+    assert (init(*args), name_in()) == ("", "007")
+
+
+def test_a_node_with_data_keeps_the_name_of_its_cluster() -> None:
+    assert init("--name", "new") == ""
+    for name in ("new", "old"):
+        Path(f"data/{name}/store").mkdir(parents=True)
+        assert init("--name", name, "--conf", f"{name}.yaml") == ""
+    assert (name_in("new.yaml"), name_in("old.yaml")) == (name_in(), "demo")
+
+
+def test_nodes_that_are_configured_before_any_runs_agree_on_the_name(monkeypatch) -> None:
+    local = ("--address", "127.0.0.1")
+    assert init(*local, "--name", "a", "--conf", "a.yaml") == ""
+    assert init("--address", "127.0.0.2", "--join", "127.0.0.1:7001", "--conf", "b.yaml") == ""
+    assert name_in("a.yaml") == name_in("b.yaml") != "demo"
+    monkeypatch.setenv("DYNAMO_CLUSTER_SECRET", SECRET)
+    assert init("--name", "c", "--conf", "c.yaml") == ""
+    assert init("--name", "d", "--conf", "d.yaml", "--join", "192.0.2.2:7001") == ""
+    assert name_in("c.yaml") == name_in("d.yaml")
+
+
+@pytest.mark.parametrize(
+    ("found", "taken"),
+    [([], "127.0.0.1"), (["10.0.0.7"], "10.0.0.7"), (["10.0.0.7", "10.1.0.7"], "10.0.0.7")],
+)
+def test_a_machine_without_a_route_says_which_address_it_takes(found, taken, monkeypatch) -> None:
+    monkeypatch.setattr(address, "_way_to", lambda _: "")
+    monkeypatch.setattr(address, "_interface_addresses", lambda: found)
+    said = run_command("init", "--no-start").stderr
+    assert all(each in said for each in (*found, taken))
+    assert load("node.yaml", host_name="host").advertise.api.host == taken
+
+
+OLD = """\
+# A comment.
+node: {name: n1}
+listen: {api: 127.0.0.1:8005, cluster: 127.0.0.1:7005, admin: 127.0.0.1:8105}
+cluster: {seeds: [127.0.0.1:7005], secret: %s}
+gossip: {profile: local}
+"""
+
+
+@pytest.mark.parametrize("secret", ["null", "[null]", SECRET, f"[null, {SECRET}]"])
+def test_expand_keeps_names_ports_a_secret_and_the_former_file(secret: str) -> None:
+    Path("node.yaml").write_text(OLD % secret)
+    Path("node.yaml").chmod(0o640)
+    result = run_command("expand", "--address", "192.0.2.1")
+    assert (result.exit_code, "n1 does not run" in result.stderr) == (0, True)
+    config = with_secret(load("node.yaml", host_name="host"))
+    assert (config.cluster.name, config.access, config.gossip.profile) == ("demo", "keys", "lan")
+    assert config.cluster.seeds == (config.advertise.cluster,) == (Address("192.0.2.1", 7005),)
+    assert (str(config.listen.api), str(config.listen.admin)) == ("0.0.0.0:8005", "127.0.0.1:8105")
+    assert not config.cluster.accepts_open
+    assert (config.cluster.secret == SECRET) == (SECRET in secret)
+    assert result.stdout == run_command("invite").stdout
+    assert Path("node.yaml.1").read_text() == OLD % secret
+    assert Path("node.yaml").stat().st_mode & 0o777 == 0o640
+
+
+@pytest.mark.parametrize(
+    ("secret", "host", "why"),
+    [
+        ("null", "127.0.0.1", "cannot reach 127.0.0.1"),
+        ("null", "a b", "advertise.api"),
+        ("password", "192.0.2.1", "could guess the secret"),
+    ],
+)
+def test_a_refused_expand_changes_nothing(secret: str, host: str, why: str) -> None:
+    Path("node.yaml").write_text(OLD % secret)
+    assert why in run_command("expand", "--address", host).stderr
+    assert [path.name for path in Path().iterdir()] == ["node.yaml"]
+    assert Path("node.yaml").read_text() == OLD % secret
 
 
 def test_only_a_node_that_others_can_reach_invites_them() -> None:

@@ -14,23 +14,29 @@ import click
 
 from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
-from dynamo.cli.setup.invite import CONF
+from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
+from dynamo.cli.setup.own_node import CONF, SECRET, remember_conf
 from dynamo.cli.verbs.unit import node_command
 
 if TYPE_CHECKING:
     from dynamo.config import Config
 
 PORTS = {"api": 8001, "cluster": 7001, "s3": 9001}
-ELSEWHERE = ("192.0.2.1", 9)
-"""An address that no machine has (RFC 5737). The way there is the way out of this machine."""
+SET_ELSEWHERE = ("DYNAMO_CLUSTER_NAME", "DYNAMO_CLUSTER_SEEDS", "DYNAMO_JOIN", f"{SECRET}_FILE")
+"""With one of these variables, the file alone does not say to which cluster the node belongs."""
 
-SECRET = "DYNAMO_CLUSTER_SECRET"
 HEAD = "# `dynamo init` has written this. All other settings have their defaults.\n"
 
 
 @click.command()
 @click.option("--join", "seeds", multiple=True, metavar="HOST:PORT", help="A member to join.")
 @click.option("--name", help="The name of the node. By default that of this machine.")
+@click.option(
+    "--cluster",
+    metavar="NAME",
+    help="The name of the cluster, which can never be changed. By default a new cluster gets one "
+    "such as amber-harbour.",
+)
 @click.option(
     "--address",
     metavar="HOST",
@@ -48,6 +54,7 @@ HEAD = "# `dynamo init` has written this. All other settings have their defaults
 def command(
     seeds: tuple[str, ...],
     name: str | None,
+    cluster: str | None,
     address: str | None,
     settings: tuple[str, ...],
     conf: str,
@@ -62,47 +69,94 @@ def command(
     if os.path.exists(conf):
         raise Failure(
             f"{conf} exists already. This command starts its node:\n    {join(words)}\n"
+            "`dynamo expand` opens it to other machines. "
             f"To configure it anew, such as with another secret, rename {conf} first. Use the "
             "same name and data_dir, or the node does not find its files."
         )
     # This needs packages that take long to import.
     from dynamo.config import ConfigError
 
-    values = _values(seeds, name, address or _own_address(seeds), settings)
+    address = check_address(address) if address else choose_address(seeds)
+    named = () if cluster is None else (f"cluster.name={cluster}",)
     try:
-        _configure(conf, values)
+        config = _configure(conf, _values(seeds, name, address, (*named, *settings)))
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem))), WRONG_USE) from None
     except OSError as error:
         raise Failure(f"{error.filename or conf} cannot be written: {error.strerror}.") from None
-    click.echo(f"{conf} is written. This command starts the node:\n    {join(words)}", err=True)
+    remember_conf(conf)
+    if config.listen.cluster.is_loopback:
+        click.echo("`dynamo expand` can open the store to other machines later.", err=True)
+    click.echo(
+        f"{conf} is written, for the node {config.node.name} of the cluster {config.cluster.name}. "
+        f"This command starts the node:\n    {join(words)}",
+        err=True,
+    )
     if not no_start:
         click.echo("It starts now. Ctrl-C stops it.", err=True)
         os.environ.pop(SECRET, None)  # The node reads it from the file, as it will next time.
         os.execv(words[0], words)
 
 
-def _configure(conf: str, values: dict[str, Any]) -> None:
+def _configure(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. If anything is wrong, no file stays."""
     import yaml
 
     from dynamo.config import build, load
     from dynamo.config.secret_files import has_secrets
+    from dynamo.config.secret_folder import SecretFolder
 
     path = Path(conf).absolute()
     config = build(values, base=path.parent, host_name=socket.gethostname())
-    is_given = config.cluster.secret or config.cluster.secret_file
-    secret = "" if is_given else os.environ.get(SECRET, "").strip() or _ask_for_secret(config)
+    is_named = "name" in values.get("cluster", {})
+    name, secret = _name_and_secret(config, is_named)
+    if name != config.cluster.name:
+        values.setdefault("cluster", {})["name"] = name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(0o600 if has_secrets(values.get("cluster")) else 0o666, exist_ok=False)
     try:
         path.write_text(HEAD + yaml.safe_dump(values, sort_keys=False))
-        load(conf, host_name=socket.gethostname())
+        config = load(conf, host_name=socket.gethostname())
         if secret:
             _store_secret(config, secret)
+        if "name" in values.get("cluster", {}) and not (config.node.data_dir / "store").exists():
+            SecretFolder(config.node.data_dir).write("name", f"{name}\n")
     except BaseException:
         path.unlink()
         raise
+    return config
+
+
+def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
+    """Return the name of the cluster, and the secret to store, which may be "".
+
+    A new cluster gets a name of its own. But whoever brings a secret may configure all nodes before
+    one of them runs. They could not ask each other, so they keep the default.
+    """
+    from dynamo.config.cluster_name import ask_name, derive_name
+    from dynamo.config.first_start import other_seeds
+    from dynamo.config.secret_files import read_secrets
+    from dynamo.config.secret_folder import SecretFolder, new_secret
+
+    name, seeds, folder = config.cluster.name, other_seeds(config), config.node.data_dir
+    is_given = bool(config.cluster.secret or config.cluster.secret_file)
+    secret = "" if is_given else os.environ.get(SECRET, "").strip()
+    is_local, is_used = config.listen.cluster.is_loopback, (folder / "store").exists()
+    told = ask_name(seeds, "") if not (is_given or secret) else None
+    # A cluster on one machine needs no secret.
+    if seeds and not (is_given or secret or is_local) and (not told or (is_named and told != name)):
+        secret = _ask_for_secret()
+    if is_named or any(os.environ.get(variable) for variable in SET_ELSEWHERE):
+        return name, secret
+    if is_used:
+        return str(SecretFolder(folder).read("name") or name), secret
+    if is_given or secret:
+        known = secret or next(iter(read_secrets(config).cluster.secrets), "")
+        return ask_name(seeds, known) or name, secret
+    if told or is_local:
+        return told or derive_name(socket.gethostname()), ""
+    made = (folder.exists() and SecretFolder(folder).read("cluster")) or new_secret(os.urandom)
+    return (derive_name(made), made) if isinstance(made, str) else (name, "")
 
 
 def _store_secret(config: Config, secret: str) -> None:
@@ -124,21 +178,13 @@ def _values(
     from dynamo.config.validation import is_text
     from dynamo.config.yaml_text import read_value
 
-    address = address.strip("[]")
-    if address.count(":") == 1:
-        raise click.UsageError(
-            "--address takes a host without a port. For other ports, add settings such as "
-            "--set listen.api=HOST:PORT."
-        )
-    host = f"[{address}]" if ":" in address else address
-    anywhere = "[::]" if ":" in address else "0.0.0.0"
-    listen = host if is_loopback(address) else anywhere
+    listen = address if is_loopback(address) else anywhere(address)
     values: dict[str, Any] = {
         "node": {"name": name or socket.gethostname()},
-        "listen": {key: f"{listen}:{port}" for key, port in PORTS.items()},
+        "listen": {key: with_port(listen, port) for key, port in PORTS.items()},
     }
-    if listen != host:
-        values["advertise"] = {key: f"{host}:{port}" for key, port in PORTS.items()}
+    if listen != address:
+        values["advertise"] = {key: with_port(address, port) for key, port in PORTS.items()}
     if seeds:
         values["cluster"] = {"seeds": list(seeds)}
     for setting in settings:
@@ -157,30 +203,8 @@ def _values(
     return values
 
 
-def _own_address(seeds: tuple[str, ...]) -> str:
-    """Return the address with which this machine reaches the first seed, or the network."""
-    host, _, port = seeds[0].rpartition(":") if seeds else ("", "", "")
-    there = (host.strip("[]"), int(port)) if host and port.isdecimal() else ELSEWHERE
-    try:
-        family = socket.getaddrinfo(*there, type=socket.SOCK_DGRAM)[0][0]
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(there)  # For UDP this sends nothing.
-            return str(probe.getsockname()[0])
-    except (OSError, OverflowError, UnicodeError):
-        return "127.0.0.1"
-
-
-def _ask_for_secret(config: Config) -> str:
-    """Return the secret of the cluster that the node joins, or "" if it needs none."""
-    from dynamo.config.first_start import other_seeds
-    from dynamo.config.seed_inquiry import ask_seeds
-
-    seeds = other_seeds(config)
-    # A cluster on one machine needs no secret.
-    if not seeds or config.listen.cluster.is_loopback:
-        return ""
-    if ask_seeds(seeds, config.cluster.name).has_no_secret:
-        return ""
+def _ask_for_secret() -> str:
+    """Return the secret of the cluster that the node joins."""
     if sys.stdin.isatty():
         asked = "Secret of the cluster (`dynamo invite` on one of its nodes prints it)"
         return str(click.prompt(asked, hide_input=True, err=True))

@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 import os
-import socket
+from shlex import quote
 
 import click
 
-from dynamo.cli.failure import WRONG_USE, Failure
-from dynamo.cli.verbs.unit import DEFAULT_CONF
-
-CONF = "node.yaml"
+from dynamo.cli.failure import Failure
+from dynamo.cli.setup.own_node import CONF_HELP, find_conf, invitation_notes, load_conf
 
 
 @click.command()
-@click.option(
-    "--conf",
-    metavar="FILE",
-    help=f"The configuration of the node on this machine. By default {CONF} or {DEFAULT_CONF}.",
-)
+@click.option("--conf", metavar="FILE", help=CONF_HELP)
 def command(conf: str | None) -> None:
     """Print the command that adds a node, to be run on another machine.
 
@@ -28,23 +22,18 @@ def command(conf: str | None) -> None:
     # These need packages that take long to import.
     import msgspec
 
-    from dynamo.config import ConfigError, load
     from dynamo.config.commands import invitation
-    from dynamo.config.first_start import with_secret
     from dynamo.config.seed_inquiry import ask_seeds, serves_everybody
 
-    path = conf or next(filter(os.path.exists, (CONF, DEFAULT_CONF)), None)
-    if path is None:
-        raise Failure("Name the configuration of this machine's node with --conf.", WRONG_USE)
-    try:
-        config = with_secret(load(path, host_name=socket.gethostname(), environ=os.environ))
-    except ConfigError as error:
-        raise Failure(str(error)) from None
-    if config.listen.cluster.is_loopback:
-        raise Failure(
-            f"Other machines cannot reach {config.listen.cluster}. Set listen.cluster in {path} to "
-            "an address of this machine, and restart the node."
-        )
+    path = conf or find_conf()
+    config = load_conf(path, os.environ)
+    expand = f"dynamo expand --conf {quote(os.path.abspath(path))}"
+    for address in (config.listen.cluster, config.advertise.cluster):
+        if address.is_loopback:
+            raise Failure(
+                f"Other machines cannot reach {address}. This command opens the store to them, "
+                f"with TLS and keys, keeps all files, and prints how to add a node:\n    {expand}"
+            )
     if not config.cluster.secret:
         # The node may have got its secret from a variable that this shell does not have.
         if not ask_seeds([config.advertise.cluster], config.cluster.name).has_no_secret:
@@ -55,9 +44,11 @@ def command(conf: str | None) -> None:
             )
         click.echo(
             "This cluster has no secret, so anybody who reaches its nodes can read and change all "
-            "files. docs/SECURITY.md says how to give it one.",
+            f"files. This command gives it a secret, TLS and keys:\n    {expand}",
             err=True,
         )
     if config.access is None and config.is_exposed and serves_everybody(config.advertise.api):
         config = msgspec.structs.replace(config, access="open")
+    for note in invitation_notes(config):
+        click.echo(note, err=True)
     click.echo(invitation(config))

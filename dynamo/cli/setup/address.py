@@ -1,0 +1,97 @@
+"""The address at which other machines reach this one."""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+import struct
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+import click
+
+from dynamo.cli.node_list import is_loopback
+
+ELSEWHERE = (("192.0.2.1", 9), ("2001:db8::1", 9))
+"""Addresses that no machine has (RFC 5737, 3849). The way there is the way out of this machine."""
+
+LOOPBACK = "127.0.0.1"
+
+_GET_FLAGS, _GET_ADDRESS, _IS_UP = 0x8913, 0x8915, 1
+"""SIOCGIFFLAGS, SIOCGIFADDR and IFF_UP of Linux."""
+
+
+def check_address(text: str) -> str:
+    """Return the host in the option --address. Raise `click.UsageError` if it has a port."""
+    address = text.strip("[]")
+    if address.count(":") == 1:
+        raise click.UsageError(
+            "--address takes a host without a port. For other ports, use settings such as "
+            "listen.api=HOST:PORT."
+        )
+    return address
+
+
+def choose_address(seeds: Sequence[str] = ()) -> str:
+    """Return the address with which this machine reaches the first seed, or the network.
+
+    Tell the user which one it is. If there are several and no route decides, ask on a terminal.
+    """
+    host, _, port = seeds[0].rpartition(":") if seeds else ("", "", "")
+    seed = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
+    routed = next(filter(None, map(_way_to, (*seed, *ELSEWHERE))), "")
+    own = [routed] if routed else list(_interface_addresses())
+    if not own:
+        click.echo(
+            f"This machine has no network address, so it takes {LOOPBACK}, which only its own "
+            "programs reach.",
+            err=True,
+        )
+        return LOOPBACK
+    if not routed:
+        click.echo(f"This machine has no default route. It has {', '.join(own)}.", err=True)
+    if len(own) > 1 and sys.stdin.isatty():
+        asked = "At which address do other machines reach it?"
+        return check_address(click.prompt(asked, own[0], prompt_suffix=" ", err=True))
+    click.echo(f"The node takes the address {own[0]}. --address gives it another one.", err=True)
+    return own[0]
+
+
+def _way_to(there: tuple[str, int]) -> str:
+    """Return this machine's address on the way to another one, or "" if there is no way."""
+    try:
+        family = socket.getaddrinfo(*there, type=socket.SOCK_DGRAM)[0][0]
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(there)  # For UDP this sends nothing.
+            own = str(probe.getsockname()[0])
+    except (OSError, OverflowError, UnicodeError):
+        return ""
+    # Such an IPv6 address only works together with the name of an interface.
+    return "" if ":" in own and ipaddress.ip_address(own).is_link_local else own
+
+
+def _interface_addresses() -> Iterator[str]:
+    """Yield the IPv4 address of each interface that is up. Only Linux tells them."""
+    if sys.platform != "linux":
+        return
+    from fcntl import ioctl
+
+    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with suppress(OSError):  # The interface has no such address.
+                request = struct.pack("40s", name.encode())
+                (flags,) = struct.unpack_from("H", ioctl(probe, _GET_FLAGS, request), 16)
+                address = socket.inet_ntoa(ioctl(probe, _GET_ADDRESS, request)[20:24])
+                if flags & _IS_UP and not is_loopback(address):
+                    yield address
+
+
+def with_port(host: str, port: int) -> str:
+    """Return a host and a port as a configuration has them."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def anywhere(address: str) -> str:
+    """Return the host that stands for all addresses of the same family as `address`."""
+    return "::" if ":" in address else "0.0.0.0"

@@ -1,0 +1,221 @@
+"""The verb `dynamo expand`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from http.client import HTTPException
+from itertools import compress
+from shlex import join, quote
+from typing import TYPE_CHECKING
+
+import click
+
+from dynamo.cli.failure import WRONG_USE, Failure
+from dynamo.cli.node_list import is_loopback
+from dynamo.cli.session import Session, confirm, with_yes
+from dynamo.cli.setup.address import check_address, choose_address
+from dynamo.cli.setup.own_node import CONF_HELP, SECRET, find_conf, invitation_notes, load_conf
+from dynamo.cli.verbs.unit import node_command
+from dynamo.cli.words import names
+
+if TYPE_CHECKING:
+    from dynamo.config import Config
+
+NOTICE_S = 10.0
+"""Seconds in which a running node notices that it should start again."""
+
+START_S = 120.0
+"""Seconds in which it then serves again."""
+
+KEYS_S = 30.0
+"""Seconds in which the cluster then has its first key and its admin token."""
+
+
+@click.command()
+@click.option(
+    "--address",
+    metavar="HOST",
+    help="The address at which others reach this machine. By default, `dynamo` finds it out.",
+)
+@click.option(
+    "--conf", "confs", multiple=True, metavar="FILE", help=f"{CONF_HELP} Give one for each node."
+)
+@with_yes
+@click.pass_context
+def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes: bool) -> None:
+    """Open the store to other machines, with a secret, TLS and keys.
+
+    This is for a store that began with --address 127.0.0.1, or without a secret. All files stay,
+    encrypted ones too. From then on, clients need an access key. The command changes the
+    configuration, lets the running node start again, and prints the first key and the command for
+    the next machine. Run it as the user of the node, or as root.
+    """
+    session, paths = ctx.ensure_object(Session), confs or (find_conf(),)
+    environ = {name: value for name, value in os.environ.items() if name != SECRET}
+    configs = [load_conf(path, environ) for path in paths]
+    given = os.environ.get(SECRET, "").strip()
+    secret, host = _choose_secret(configs, given), _choose_host(configs[0], address)
+    others = _other_members(session, configs) if configs[0].cluster.accepts_open else []
+    if others and not given:
+        confirm(
+            f"The cluster also has {names(others)}. Each needs a command that follows. Until then, "
+            "nodes with the secret do not talk to those without, and some requests fail. Go on?",
+            yes,
+        )
+    changed = _change(configs, host, secret)
+    configs = [load_conf(path, environ) for path in paths]
+    restarted = [_restart(session, config) for config in compress(configs, changed)]
+    if others and not given:
+        click.echo(f"Now run this command on the machine of {names(others)}:", err=True)
+        click.echo(f"{SECRET}={quote(secret)} dynamo expand")
+        return
+    if restarted and all(restarted):
+        _wait(session, lambda: len(_credentials(configs)) == 2, KEYS_S if not given else NOTICE_S)
+    _tell(configs)
+
+
+def _choose_secret(configs: Sequence[Config], given: str) -> str:
+    """Return the secret that the nodes have or are `given`, or else a new one."""
+    from dynamo.config.secret_folder import new_secret
+    from dynamo.core.access.secret_strength import is_weak
+
+    found = {config.cluster.secrets[0] for config in configs if config.cluster.secrets}
+    found |= {given} - {""}
+    is_mixed = len({config.cluster.name for config in configs}) > 1
+    if is_mixed or len(found) > 1:
+        what = "belong to several clusters" if is_mixed else "would have different secrets"
+        raise Failure(f"These nodes {what}. Nothing was changed.", WRONG_USE)
+    accepted = [secret for config in configs for secret in config.cluster.secrets]
+    if any(map(is_weak, (*found, *accepted))):
+        raise Failure(
+            "A stranger could guess the secret of this cluster, so nothing was changed. Replace it "
+            'first. "Changing secrets" in docs/SECURITY.md says how.'
+        )
+    return found.pop() if found else new_secret(os.urandom)
+
+
+def _choose_host(config: Config, address: str | None) -> str:
+    from dynamo.config.expansion import is_reachable
+
+    if address is None and is_reachable(config):
+        return config.advertise.cluster.host
+    host = check_address(address) if address else choose_address()
+    if is_loopback(host):
+        raise Failure(
+            f"Other machines cannot reach {host}, so nothing was changed. Connect this machine to "
+            "a network, or give its address with --address.",
+            WRONG_USE,
+        )
+    return host
+
+
+def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
+    """Return the members that are not among `configs`. If no node tells, return such seeds."""
+    own = {config.node.name for config in configs}
+    for config in configs:
+        with suppress(OSError, HTTPException, Failure, KeyError):
+            answer = session.client_of(str(config.advertise.api), NOTICE_S).look("/v1/cluster")
+            members = answer.json()["members"]
+            return [m["name"] for m in members if m["name"] not in own and m["partitions"]]
+    addresses = {each for c in configs for each in (c.listen.cluster, c.advertise.cluster)}
+    return sorted({str(seed) for c in configs for seed in c.cluster.seeds if seed not in addresses})
+
+
+def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
+    """Store the new configurations and the secret. Return for each node if anything is new."""
+    from dynamo.config import ConfigError
+    from dynamo.config.expansion import expanded_values, store_expansion
+
+    changed = []
+    try:
+        planned = [expanded_values(config, host) for config in configs]
+        for config, values in zip(configs, planned, strict=True):
+            kept = store_expansion(config, values, secret)
+            if kept is not None:
+                click.echo(f"{config.file} is changed. The former file is {kept}.", err=True)
+            changed.append(kept is not None or config.cluster.accepts_open)
+    except ConfigError as error:
+        raise Failure(": ".join(filter(None, (error.key, error.problem)))) from None
+    except OSError as error:
+        raise Failure(f"{error.filename} cannot be written: {error.strerror}.") from None
+    return changed
+
+
+def _restart(session: Session, config: Config) -> bool:
+    """Let a node start again with its new configuration. Return False if it does not run."""
+    from dynamo.config import restart_request
+    from dynamo.config.seed_inquiry import ask_seeds, is_certified_by
+    from dynamo.wire.member_certificates import authority
+
+    name, folder, cluster = config.node.name, config.node.data_dir, config.cluster
+    start = join(node_command(str(config.file)))
+    host = config.listen.cluster.host
+    here = [
+        config.listen.cluster._replace(host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))
+    ]
+    if not ask_seeds([*here, config.advertise.cluster], cluster.name).is_running:
+        click.echo(f"{name} does not run. Start it as usual, or with:\n    {start}", err=True)
+        return False
+    with suppress(OSError):
+        restart_request.request_restart(folder)
+        if _wait(session, lambda: not restart_request.is_restart_requested(folder), NOTICE_S):
+            click.echo(f"{name} starts again.", err=True)
+            trusted = authority(cluster.secrets[0], cluster.name)
+            if cluster.tls.cert or _wait(session, lambda: is_certified_by(here, trusted), START_S):
+                return True
+            raise Failure(
+                f"{name} does not answer with its secret. Its log says why. Its DYNAMO_ variables "
+                f"come before the file. If it has ended, this starts it:\n    {start}"
+            )
+    restart_request.take_restart_request(folder)
+    click.echo(f"{name} still has its former settings. Stop it, and start it again.", err=True)
+    return False
+
+
+def _wait(session: Session, is_done: Callable[[], bool], seconds: float) -> bool:
+    """Wait until `is_done()`. Return False if that takes longer than so many seconds."""
+    end = session.timing.now() + seconds
+    while not is_done():
+        if session.timing.now() >= end:
+            return False
+        session.timing.sleep(0.2)
+    return True
+
+
+def _credentials(configs: Sequence[Config]) -> dict[str, str]:
+    """Return a word for a shell for each credential that these nodes have, by its variable."""
+    from dynamo.config.commands import credential
+    from dynamo.config.secret_folder import SecretFolder
+
+    found = {}
+    for config in configs:
+        for variable, name in (("DYNAMO_KEY", "first_key"), ("DYNAMO_ADMIN_TOKEN", "admin")):
+            if (file := SecretFolder(config.node.data_dir).where / name).exists():
+                found[variable] = credential("", file)
+    return found
+
+
+def _tell(configs: Sequence[Config]) -> None:
+    """Print how to log in, and how to add a node."""
+    from dynamo.config.commands import invitation, login
+    from dynamo.config.first_start import Preparation
+
+    config = configs[0]
+    prepared = Preparation(config, () if config.tls.cert else config.cluster.secrets)
+    if found := _credentials(configs):
+        click.echo("Clients need a key. This command logs `dynamo` in:", err=True)
+        *first, last = found
+        words = [f"{variable}={found[variable]}" for variable in first]
+        click.echo(f"    {' '.join([*words, login(prepared, last, found[last])])}", err=True)
+    if len(found) < 2:
+        click.echo(
+            "The first access key and the admin token are made when most members run with the "
+            "secret. They are in secrets/first_key and secrets/admin of the node that makes them.",
+            err=True,
+        )
+    for note in invitation_notes(config):
+        click.echo(note, err=True)
+    click.echo("To add a node, run this command on another machine:", err=True)
+    click.echo(invitation(config))

@@ -1,0 +1,96 @@
+"""The node on this machine: where its configuration is, and how to add another one."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from dynamo.cli.failure import WRONG_USE, Failure
+from dynamo.cli.known_members import memory_file
+from dynamo.cli.verbs.unit import DEFAULT_CONF
+
+if TYPE_CHECKING:
+    from dynamo.config import Config
+
+CONF = "node.yaml"
+SECRET = "DYNAMO_CLUSTER_SECRET"
+CONF_HELP = (
+    f"The configuration of the node on this machine. By default {CONF}, {DEFAULT_CONF}, or the one "
+    "that `dynamo init` has last written."
+)
+
+
+def _note_file() -> Path | None:
+    """Return the file with the path that `dynamo init` has last written, if this user has one."""
+    memory = memory_file()
+    return Path(memory).with_name("last_conf") if memory else None
+
+
+def remember_conf(path: str) -> None:
+    """Note where the configuration is, so that other verbs find it from any folder."""
+    with suppress(OSError):
+        if note := _note_file():
+            note.parent.mkdir(parents=True, exist_ok=True)
+            note.write_bytes(os.fsencode(os.path.abspath(path)))
+
+
+def find_conf() -> str:
+    """Return the configuration of this machine's node. Raise `Failure` if there is none."""
+    paths = [CONF, DEFAULT_CONF]
+    with suppress(OSError):
+        if note := _note_file():
+            paths.append(os.fsdecode(note.read_bytes()))
+    path = next(filter(os.path.exists, paths), None)
+    if path is None:
+        raise Failure(
+            "Name the configuration of this machine's node with --conf. If it has no node yet, "
+            "`dynamo init` starts one.",
+            WRONG_USE,
+        )
+    return path
+
+
+def load_conf(path: str, environ: Mapping[str, str]) -> Config:
+    """Return a configuration with the secret of its node. Raise `Failure` if it is not valid."""
+    # These need packages that take long to import.
+    from dynamo.config import ConfigError, load
+    from dynamo.config.first_start import with_secret
+
+    try:
+        return with_secret(load(path, host_name=socket.gethostname(), environ=environ))
+    except ConfigError as error:
+        raise Failure(str(error)) from None
+
+
+def invitation_notes(config: Config) -> Iterator[str]:
+    """Yield what the other machine needs before it runs the command of `dynamo invite`."""
+    if source := _install_source():
+        yield f"If the other machine lacks dynamo, install it there:  pipx install {quote(source)}"
+    if config.cluster.tls.cert is not None:
+        yield (
+            "You sign the certificates of nodes yourself. Make one for the new node, and add "
+            "--set cluster.tls.ca=FILE --set cluster.tls.cert=FILE --set cluster.tls.key=FILE."
+        )
+
+
+def _install_source() -> str:
+    """Return the git URL or the wheel from which this program was installed (PEP 610), or ""."""
+    from importlib.metadata import PackageNotFoundError, distribution
+    from urllib.parse import unquote
+
+    try:
+        told = json.loads(distribution("dynamo-node").read_text("direct_url.json") or "")
+        url = str(told["url"])
+        if "vcs_info" in told:
+            return f"{told['vcs_info']['vcs']}+{url}@{told['vcs_info']['commit_id']}"
+    except (PackageNotFoundError, ValueError, KeyError, TypeError):
+        return ""
+    if not url.endswith(".whl"):
+        return ""
+    return f"./{unquote(url.rpartition('/')[2])}" if url.startswith("file:") else url

@@ -1,0 +1,92 @@
+"""The changes that open a node to other machines, with a secret, TLS and keys.
+
+No file has to be encrypted anew. Encrypted files depend on the cluster's sealing key, which the
+node puts under the new secret by itself (`dynamo.coordinator.secrets.sealing_key`).
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Mapping
+from itertools import count, filterfalse
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from dynamo.config.parsing import build
+from dynamo.config.schema import Address, Config
+from dynamo.config.secret_folder import SecretFolder, give_to_owner_of
+from dynamo.config.yaml_text import parse, read_text
+
+PORTS = ("api", "cluster", "s3")
+"""The ports that other machines use. `listen.admin` stays as the operator has set it."""
+
+
+def is_reachable(config: Config) -> bool:
+    """Return True if nodes on other machines can reach this one."""
+    return not (config.listen.cluster.is_loopback or config.advertise.cluster.is_loopback)
+
+
+def expanded_values(config: Config, host: str) -> dict[str, Any]:
+    """Return the new content of a node's configuration file. Others reach the node at `host`.
+
+    Raise `ConfigError` if the result is not valid.
+    """
+    assert config.file is not None
+    values = dict(parse(read_text(str(config.file)))[0])
+
+    def section(name: str) -> dict[str, Any]:
+        values[name] = found = dict(values.get(name) or {})
+        return found
+
+    listen, advertise, cluster = section("listen"), section("advertise"), section("cluster")
+    for key in PORTS:
+        heard, told = getattr(config.listen, key), getattr(config.advertise, key)
+        if heard is not None and (heard.is_loopback or told.is_loopback or host != told.host):
+            if not heard.is_wildcard:
+                listen[key] = str(Address("::" if ":" in host else "0.0.0.0", heard.port))
+            if told.is_loopback or told.host == config.advertise.cluster.host:
+                advertise[key] = str(Address(host, told.port))
+    if any(seed.is_loopback for seed in config.cluster.seeds):
+        seeds = config.cluster.seeds
+        cluster["seeds"] = [str(Address(host, s.port) if s.is_loopback else s) for s in seeds]
+    if config.cluster.accepts_open:
+        for key in ("secret", "secret_file"):
+            cluster.pop(key, None)
+    if config.gossip.profile == "local":
+        section("gossip")["profile"] = "lan"
+    values["access"] = "keys"
+    values = {name: value for name, value in values.items() if value != {}}
+    build(values, base=config.file.parent, host_name=config.node.name)
+    return values
+
+
+def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> Path | None:
+    """Store the secret if the node needs it, and then the configuration.
+
+    Return the path of a copy of the former file, or None if the file stays as it is. Raise
+    `OSError` or `ConfigError` if something cannot be written.
+    """
+    assert config.file is not None
+    file = config.file.resolve()
+    if config.cluster.accepts_open:
+        SecretFolder(config.node.data_dir).write("cluster", f"{secret}\n")
+    if values == parse(read_text(str(file)))[0]:
+        return None
+    names = (file.with_name(f"{file.name}.{number}") for number in count(1))
+    kept, draft = next(filterfalse(Path.exists, names)), file.with_name(f".{file.name}.new")
+    head = f"# `dynamo expand` has written this. The former file is {kept.name}.\n"
+    for path, data in (
+        (kept, file.read_bytes()),
+        (draft, (head + yaml.safe_dump(dict(values), sort_keys=False)).encode()),
+    ):
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as written:
+            written.write(data)
+            written.flush()
+            os.fsync(written.fileno())
+        shutil.copymode(file, path)
+        give_to_owner_of(file, path)
+    draft.replace(file)
+    return kept
