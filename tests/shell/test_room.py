@@ -32,12 +32,12 @@ class Store:
         self.cluster.pass_time(6)
 
     def restart(self) -> Any:
-        self.cluster.nodes["n1"].kill()
-        return self.cluster.start("n1")
+        self.cluster.nodes["n2"].kill()
+        return self.cluster.start("n2")
 
     def get(self, path: str) -> bytes:
         port = self.cluster.up[0].config.listen.api.port
-        return self.s3.ask("GET", path, port=port).body
+        return self.s3.ask("GET", path, at="n2", port=port).body
 
     def room(self) -> dict[str, Any]:
         return json.loads(self.get("/v1/room"))
@@ -45,11 +45,10 @@ class Store:
 
 def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
     store = Store()
-    assert list(room_sentences(store.room())) == [], "no disk is known"
     store.pass_days(0, free=90 * GB)
     store.s3.put("b", b"x" * 4000, "photos")
     store.restart()
-    store.cluster.until(store.cluster.whole, "n1 is back")
+    store.cluster.until(store.cluster.whole, "n2 is back")
     store.pass_days(7, free=62 * GB)
     room = store.room()
     assert [sample["used"] for sample in room["history"]] == [1000, 5000, 5000]
@@ -59,15 +58,16 @@ def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
         "Buckets: photos 5 kB.",
         "Files grew by 4 kB in 7 days. At this pace the disk of n1 is full in 16 days.",
     ]
-    assert b"The disk of n1 will be full in 16 days" in store.get("/v1/problems")
+    assert b"The disk of n2 will be full in 16 days" in store.get("/v1/problems")
     metrics = store.get("/metrics").decode().splitlines()
     assert 'dynamo_bucket_bytes{bucket="photos"} 5000.0' in metrics
-    assert "dynamo_disk_free_bytes 6.2e+010" in metrics
+    assert "dynamo_disk_free_bytes 6.2e+10" in metrics
     assert "dynamo_disk_growth_bytes_per_day 4e+09" in metrics
 
 
 def test_a_member_that_is_away_is_named_and_the_files_still_count() -> None:
     store = Store()
+    assert list(room_sentences(store.room())) == [], "no disk is known"
     store.pass_days(0, free=90 * GB)
     store.cluster.up[2].kill()
     store.cluster.pass_time(30)
@@ -78,5 +78,5 @@ def test_a_member_that_is_away_is_named_and_the_files_still_count() -> None:
 def test_a_damaged_history_begins_anew() -> None:
     store = Store()
     store.pass_days(0, free=90 * GB)
-    store.cluster.up[0].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
+    store.cluster.nodes["n2"].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
     assert store.restart().room_store.history.samples == ()
