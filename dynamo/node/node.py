@@ -61,6 +61,7 @@ from dynamo.node.greeting import greet
 from dynamo.node.identity import NodeIdentity
 from dynamo.node.journal import Journal, follow_ring
 from dynamo.node.parts import NodeParts
+from dynamo.node.room import RoomWatch
 from dynamo.node.self_check import SelfCheck
 from dynamo.node.shared_limits import OPEN_FILES, SharedLimits
 from dynamo.node.upkeep import build_upkeep
@@ -94,6 +95,7 @@ from dynamo.storage.state.dot_reservations import DotReserver
 from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import BucketTable, NodeState
 from dynamo.storage.state.protocol_store import ProtocolStore
+from dynamo.storage.state.room_store import RoomStore
 from dynamo.wire.gossip_codec import NONCE_BYTES, GossipCodec
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.protocol import SPEAKS
@@ -264,6 +266,8 @@ class Node(Service):
         self.node_state.load()
         self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
         self.layout_store.load()
+        self.room_store = RoomStore(self._disk, self.committer, self._wall_clock)
+        self.room_store.load()
         self.buckets = BucketTable(self.engine, self.committer)
         self.buckets.load()
         self.buckets.use_default_copies(self.config.replication.n)
@@ -316,7 +320,7 @@ class Node(Service):
             self._rng,
             self._wall_clock,
             lambda: self.metrics.traffic(self._reactor.seconds()),
-            lambda: self._disk.health.space,
+            self.room_store.space,
             self.protocol,
         )
         grace = self.records.grace
@@ -493,6 +497,7 @@ class Node(Service):
             self.journal.tell,
             self.asks_for_keys,
             self._ending_certificates(),
+            RoomWatch(self.room_store, self.coordinator.totals, self.buckets, self.node_state),
         )
         peer = PeerApi(
             self.local,

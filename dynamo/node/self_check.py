@@ -33,13 +33,16 @@ from dynamo.core.problems.snapshot import (
     Problem,
     Snapshot,
 )
+from dynamo.core.room import DAY_S, seconds_until_full
 from dynamo.core.swim.member import Liveness
 from dynamo.interfaces import RingChangeStatus
 from dynamo.log import write_error
 from dynamo.node.background_tasks import BackgroundTasks
 from dynamo.node.certificates import FileCertificate, IssuedCertificate
 from dynamo.node.identity import NodeIdentity
-from dynamo.storage.disk.disk import Disk
+from dynamo.node.room import RoomWatch
+from dynamo.storage.disk.disk import RESERVE_BYTES, Disk
+from dynamo.storage.state.room_store import usable_bytes
 from dynamo.wire.node_info import NodeInfo
 
 LOOK_S = 5.0
@@ -56,8 +59,6 @@ UNREACHED_S = 2.5
 
 UDP_BLOCKED_S = 10.0
 """Seconds for which a member must have answered over TCP alone before that is reported."""
-
-DAY_S = 86400.0
 
 
 @attrs.define(eq=False)
@@ -78,6 +79,8 @@ class SelfCheck:
 
     certificates: Mapping[CertificateUse, FileCertificate | IssuedCertificate]
     """The certificates that this node shows and that end one day."""
+
+    room: RoomWatch
 
     _since: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
     """Times when each problem was first seen, by the wall clock and by the monotonic clock."""
@@ -103,6 +106,7 @@ class SelfCheck:
 
     def stop(self) -> None:
         """Check no more."""
+        self.room.stop()
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
@@ -132,6 +136,7 @@ class SelfCheck:
             background.cleanup,
             background.hinted_handoff,
         )
+        yield from self.room.readings()
         found = Counter((problem.code, problem.severity) for problem, _ in self.problems())
         yield Gauge("problems", found, ("code", "severity"))
         turns = {(name,): n for name, n in long_turns.counts.items()}
@@ -184,6 +189,7 @@ class SelfCheck:
     def _look(self) -> None:
         self._timer = self.clock.callLater(LOOK_S, self._look)
         self.identity.traffic()  # It needs regular readings.
+        self.room.look()
         self.view.gossip.count_lost_datagrams()
         if self._asked_disk is None:
             self._asked_disk = self.clock.seconds()
@@ -219,12 +225,18 @@ class SelfCheck:
     def _disk_state(self) -> DiskState:
         health, corruption_repair = self.disk.health, self.background.upkeep.corruption_repair
         waited = 0.0 if self._asked_disk is None else self.clock.seconds() - self._asked_disk
+        space, pace = health.space, self.room.store.pace
+        free = usable_bytes(space) if space else 0
         return DiskState(
             where=str(self.identity.config.node.data_dir),
             faults=health.failing,
             silent_s=waited if waited >= HANGS_S else 0.0,
             full=health.full,
-            full_in_s=health.full_in_s(),
+            full_in_s=seconds_until_full(free, pace.bytes_per_day) if pace else None,
+            pace_known_s=pace.known_s if pace else 0.0,
+            size=max(space.size - RESERVE_BYTES, 0) if space else 0,
+            free=free,
+            stored=self.identity.records.totals()[1] if space else 0,
             restored=health.restored,
             damaged=corruption_repair.progress()[1],
             lost=corruption_repair.unrecoverable_count,

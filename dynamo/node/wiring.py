@@ -258,6 +258,7 @@ def build_apis(
         access="keys" if self_check.asks_for_keys else "open",
         warnings=tuple(warnings(config, asks_for_keys=self_check.asks_for_keys)),
         clock=self_check.clock,
+        room=self_check.room,
     )
     keys_api = KeysApi(keys, coordinator, agreed_clock)
     s3 = None if config.advertise.s3 is None else str(config.advertise.s3)

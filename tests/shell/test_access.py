@@ -93,6 +93,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/cluster/leave": NOBODY_ELSE,
     "POST /v1/cluster/remove": NOBODY_ELSE,
     "GET /v1/problems": NOBODY_ELSE,
+    "GET /v1/room": NOBODY_ELSE,
     "GET /v1/events": NOBODY_ELSE,
     "GET /v1/ring": NOBODY_ELSE,
     "GET /v1/repair": NOBODY_ELSE,

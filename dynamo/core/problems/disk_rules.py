@@ -4,10 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dynamo.core.phrases import spoken_count
-from dynamo.core.problems.snapshot import Problem, Remedy, Severity, Snapshot
+from dynamo.core.phrases import spoken_count, spoken_size
+from dynamo.core.problems.snapshot import DiskState, Problem, Remedy, Severity, Snapshot
+from dynamo.core.room import DAY_S, WEEK_S
 
-WEEK_S = 7 * 86400.0
+MONTH_S = 30 * DAY_S
+TRUSTED_S = 3 * DAY_S
+"""A pace that is known for so long warns a month ahead. Any other warns a week ahead."""
+
+LOW_SHARE = 0.2
+"""Free part of a disk below which it has little room, unless the node's copies fit in again."""
+
+LOW_BYTES = 2 * 10**9
+"""The copies of a node count as at least so many bytes for that."""
 
 
 def disk_problems(seen: Snapshot) -> Iterator[Problem]:
@@ -59,11 +68,22 @@ def _room_problems(seen: Snapshot) -> Iterator[Problem]:
         )
         says = f"The disk of {me} is full."
         yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)
-    elif disk.full_in_s is not None and disk.full_in_s < WEEK_S:
+    elif says := _early_warning(disk, me):
+        yield Problem("disk_fills", "warn", me, says, "No file is affected yet.", (make_room,))
+
+
+def _early_warning(disk: DiskState, me: str) -> str:
+    """Return a sentence if the disk will soon be full or has little room, else ""."""
+    ahead_s = MONTH_S if disk.pace_known_s >= TRUSTED_S else WEEK_S
+    if disk.full_in_s is not None and disk.full_in_s < ahead_s:
         hours = max(round(disk.full_in_s / 3600), 1)
         soon = f"{hours / 24:.0f} days" if hours >= 48 else spoken_count(hours, "hour")
-        says = f"The disk of {me} will be full in {soon} if it goes on like this."
-        yield Problem("disk_fills", "warn", me, says, "No file is affected yet.", (make_room,))
+        return f"The disk of {me} will be full in {soon} if it goes on like this."
+    # A small store on a large disk that other programs have filled is in no danger.
+    if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
+        used = 100 - 100 * disk.free // disk.size
+        return f"The disk of {me} is {min(used, 99)} % full. It has {spoken_size(disk.free)} left."
+    return ""
 
 
 def _damages(seen: Snapshot) -> Iterator[Problem]:

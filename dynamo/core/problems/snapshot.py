@@ -136,6 +136,18 @@ class DiskState:
     full_in_s: float | None = None
     """Expected time until the disk is full, in seconds. None if it does not fill up."""
 
+    pace_known_s: float = 0.0
+    """The length of time from which `full_in_s` is predicted."""
+
+    size: int = 0
+    """Bytes of the disk without the node's reserve, 0 if it is not known."""
+
+    free: int = 0
+    """Bytes that new copies can take."""
+
+    stored: int = 0
+    """Bytes of this node's copies."""
+
     restored: int = 0
     """Number of times that folders were missing and were made again."""
 

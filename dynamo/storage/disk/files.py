@@ -16,6 +16,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 
 from dynamo.errors import StorageFault
 from dynamo.wire.node_info import DiskSpace
@@ -88,7 +89,16 @@ def bytes_free(path: str) -> int:
 def disk_space(path: str) -> DiskSpace:
     """Return the size of this file system, and how much an unprivileged process can still use."""
     disk = os.statvfs(path)
-    return DiskSpace(disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize)
+    size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+    return DiskSpace(size, free, _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}")
+
+
+@cache
+def _boot_id() -> str:
+    """Return a text that all processes of this machine share, also in containers, or ""."""
+    with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as file:
+        return file.read(13).replace("-", "")
+    return ""
 
 
 def make_private_folder(path: str) -> None:

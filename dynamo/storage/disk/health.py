@@ -6,7 +6,7 @@ operator. A client only learns that its request failed.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
@@ -27,11 +27,8 @@ T = TypeVar("T")
 REMEMBERED_S = 30.0
 """Seconds for which a fault counts after it was last seen. It may have stopped all writes."""
 
-SAMPLE_S = 3600.0
-"""Seconds between two samples of the free space."""
-
-SAMPLES_MAX = 25
-"""The samples of one day. They tell when the disk will be full."""
+RESTORED_S = 3600.0
+"""Seconds for which folders that had disappeared are reported."""
 
 
 class DiskHealth:
@@ -44,7 +41,6 @@ class DiskHealth:
         self._seconds = seconds
         self._last: dict[str, tuple[float, str]] = {}
         self._full_at: float | None = None
-        self._free: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
         self.space: DiskSpace | None = None
         """The size of the disk and its free space, None if unknown."""
         self.set_aside = SetAside()
@@ -90,11 +86,8 @@ class DiskHealth:
         self._last.pop("check", None)
         if self._full_at is not None and self._full_at < since:
             self._full_at = None  # A single file was too large, or somebody has made room.
-        now = self._seconds()
-        if not self._free or now - self._free[-1][0] >= SAMPLE_S:
-            self._free.append((now, space.free))
         if restored > self._restored:
-            self._restored, self._restored_at = restored, now
+            self._restored, self._restored_at = restored, self._seconds()
 
     @property
     def failing(self) -> tuple[str, ...]:
@@ -111,18 +104,7 @@ class DiskHealth:
     def restored(self) -> int:
         """The number of times that folders had disappeared, or 0 if that was over an hour ago."""
         at = self._restored_at
-        return self._restored if at is not None and self._seconds() - at <= SAMPLE_S else 0
-
-    def full_in_s(self) -> float | None:
-        """Return the seconds until the disk is full at the rate of the last day.
-
-        Returns None if it does not fill up, or if less than an hour is known.
-        """
-        if len(self._free) < 2:
-            return None
-        (began, before), (ended, free) = self._free[0], self._free[-1]
-        taken = before - free
-        return free * (ended - began) / taken if taken > 0 else None
+        return self._restored if at is not None and self._seconds() - at <= RESTORED_S else 0
 
     def _note_faults(self, result: T, part: str) -> T:
         outcomes: Sequence[object] = result if isinstance(result, list) else ()
