@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, TimeoutError, gatherResults
+from twisted.internet.defer import Deferred, DeferredList, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -208,7 +208,8 @@ class BucketRegister:
         for name in awaited():
             self.view.report_request(name, False)
         lacking = [name for name in self._others() if name not in poll.answers]
-        await gatherResults([self.view.remind(name) for name in lacking])
+        # If the client leaves, the reminders are cancelled, and that is no error.
+        await DeferredList([self.view.remind(name) for name in lacking], consumeErrors=True)
 
     async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> PeerReply:
         """Tell one member a state, until the member has it on disk, refuses it, or is down.
