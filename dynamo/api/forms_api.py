@@ -52,6 +52,9 @@ from dynamo.coordinator.requests import (
     Upload,
     WriteResult,
 )
+from dynamo.core.query import (
+    parse_query,
+)
 from dynamo.core.versions.actors import short_names
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.names import (
@@ -345,7 +348,7 @@ async def _read(request: Request) -> dict[str, bytes]:
 def _refuse_options(request: Request) -> None:
     """Refuse query parameters that only have an effect under `/v1`."""
     if request.head.query:
-        refuse_options(name.decode("latin-1") for name in request.args)
+        refuse_options(name.decode("latin-1") for name, _ in parse_query(request.head.query))
 
 
 def _guess_type(name: str, encoding: str) -> str:

@@ -16,6 +16,7 @@ from wsgiref.handlers import format_date_time
 
 import attrs
 
+from dynamo.api.reading.conditions import OF_READS
 from dynamo.api.server.conditional import applies, evaluate, parse_range
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
@@ -34,7 +35,6 @@ LOOKS_MAX = 3
 
 DAY_S = 24 * 60 * 60
 
-_CONDITIONAL = (b"if-none-match", b"if-match", b"if-modified-since", b"if-unmodified-since")
 _WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
 """Headers that a cache needs to renew its copy (RFC 9110 §15.4.5)."""
 _ACCEPTS = (b"Accept-Ranges", b"bytes")
@@ -115,11 +115,8 @@ async def serve_version(
         *more,
     ]
     fields = request.head.fields
-    for name in _CONDITIONAL:
-        if name in fields:
-            if _not_modified(request, etag, modified_s):
-                return Answer(304, headers + _for_caches(version, stored))
-            break
+    if not OF_READS.isdisjoint(fields) and _not_modified(request, etag, modified_s):
+        return Answer(304, headers + _for_caches(version, stored))
     headers += _stored(version) if stored is None else stored
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
     if shown.is_sandboxed:

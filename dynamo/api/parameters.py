@@ -12,11 +12,15 @@ import math
 import re
 from collections.abc import Container, Mapping
 from typing import Literal
-from urllib.parse import unquote_to_bytes
 
 from dynamo.api.server.conditional import is_tag_list, write_condition
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import Attempt, RequestOptions
+from dynamo.core.query import (
+    Parameters,
+    count_parameters,
+    parse_query,
+)
 from dynamo.core.versions.conditions import Condition
 from dynamo.core.versions.record import RETRY_KEY_BYTES
 from dynamo.errors import BadRequest, NotOffered
@@ -37,19 +41,14 @@ DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?", re.ASCII)
 _CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"if")
 
 
-def read_pairs(encoded: bytes, code: str) -> list[tuple[bytes, bytes]]:
-    """Decode `application/x-www-form-urlencoded` text into pairs of name and value.
+def read_pairs(encoded: bytes, code: str) -> Parameters:
+    """Return the parameters of a query or of a URL-encoded form.
 
-    Raise `BadRequest` with this code if there are more than `PARAMETERS_MAX` pairs.
+    Raise `BadRequest` with this code if there are more than `PARAMETERS_MAX`.
     """
-    pieces = [piece for piece in encoded.split(b"&") if piece]
-    if len(pieces) > PARAMETERS_MAX:
+    if count_parameters(encoded) > PARAMETERS_MAX:
         raise BadRequest(code, f"There are more than {PARAMETERS_MAX} fields.")
-    pairs = []
-    for piece in pieces:
-        name, _, value = piece.replace(b"+", b" ").partition(b"=")
-        pairs.append((unquote_to_bytes(name), unquote_to_bytes(value)))
-    return pairs
+    return parse_query(encoded)
 
 
 def read_query(request: Request, allowed: frozenset[str]) -> dict[str, str]:

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
-from urllib.parse import parse_qsl, unquote_to_bytes
+from urllib.parse import parse_qsl
 
 import attrs
 
 from dynamo.api.access.credentials import Client
 from dynamo.api.server.request import Request
 from dynamo.core.access.policy_conditions import KEYS_OF_CLIENTS, KEYS_OF_TAGS
+from dynamo.core.query import (
+    find_values,
+)
 from dynamo.core.retention.tags import OBJECT_TAGS_MAX
 
 _HEADERS = {
@@ -107,11 +110,8 @@ class ConditionValues:
         return None if value is None else value.decode("utf-8", "replace")
 
     def _parameter(self, name: bytes) -> str | None:
-        for piece in self.request.head.query.split(b"&"):
-            given, _, value = piece.partition(b"=")
-            if unquote_to_bytes(given) == name:
-                return unquote_to_bytes(value.replace(b"+", b" ")).decode("utf-8", "replace")
-        return None
+        found = find_values(self.request.head.query, name)
+        return found[0].decode("utf-8", "replace") if found else None
 
     @cached_property
     def _requested_tags(self) -> dict[str, str]:

@@ -21,6 +21,9 @@ from dynamo.core.access.access_table import AccessTable
 from dynamo.core.access.bucket_rules import Access, is_allowed, is_guest_writer, owner_of_upload
 from dynamo.core.access.s3_actions import ACTIONS
 from dynamo.core.access.signature_v4 import FrameSigner
+from dynamo.core.query import (
+    find_values,
+)
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
 from dynamo.core.versions.record import Version
@@ -385,5 +388,5 @@ def _decode(arguments: Mapping[str, str], name: str) -> str:
 
 def _prefix(request: Request) -> str:
     """Return the prefix that a listing asks for, "" if it asks for everything."""
-    found = request.args.get(b"prefix", [b""])
+    found = find_values(request.head.query, b"prefix")
     return found[0].decode("utf-8", "replace") if len(found) == 1 else ""

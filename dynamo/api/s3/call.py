@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from urllib.parse import unquote_to_bytes
 
 import attrs
 
@@ -11,6 +10,10 @@ from dynamo.api.access.credentials import PARAMETERS_MAX
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import ByteSource
+from dynamo.core.query import (
+    count_parameters,
+    parse_query,
+)
 from dynamo.core.versions.file_versions import is_id
 from dynamo.core.versions.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
 from dynamo.errors import BadRequest
@@ -107,17 +110,15 @@ def _bucket_before(host: str, host_names: frozenset[str]) -> str:
 
 def read_query(query: bytes) -> dict[str, str]:
     """Return the parameters of a query. A parameter without a value has the value ""."""
-    pieces = [piece for piece in query.split(b"&") if piece]
-    if len(pieces) > PARAMETERS_MAX:
+    if count_parameters(query) > PARAMETERS_MAX:
         raise S3Error(400, "InvalidArgument", f"More than {PARAMETERS_MAX} parameters.")
     found: dict[str, str] = {}
-    for piece in pieces:
-        name, _, value = piece.partition(b"=")
-        text = decode_text(unquote_to_bytes(value.replace(b"+", b" ")))
+    for name, value in parse_query(query):
+        text = decode_text(value)
         if "\0" in text:
             # With it, a prefix would list what the store keeps beside the objects.
             raise S3Error(400, "InvalidArgument", "A parameter has a NUL character.")
-        found.setdefault(decode_text(unquote_to_bytes(name)), text)
+        found.setdefault(decode_text(name), text)
     return found
 
 

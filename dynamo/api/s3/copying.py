@@ -8,10 +8,10 @@ from urllib.parse import unquote_to_bytes
 import attrs
 
 from dynamo.api.object_response import timestamp
+from dynamo.api.reading.conditions import OF_WRITES, quote_tags
 from dynamo.api.s3.bodies import CheckedBody, SentDigests
 from dynamo.api.s3.call import S3Call, check_version_id
 from dynamo.api.s3.checksums import DEFAULT, checksum_type, read_algorithm
-from dynamo.api.s3.conditions import OF_WRITES
 from dynamo.api.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.retention.lifecycle import expiration_headers
@@ -24,7 +24,6 @@ from dynamo.api.s3.store import (
     checksums_of,
     etag_of,
     new_version_headers,
-    quote_tags,
     stored_meta,
     unsupported,
 )

@@ -13,11 +13,11 @@ from xml.etree import ElementTree
 import attrs
 
 from dynamo.api.parameters import read_attempt
+from dynamo.api.reading.conditions import admit_condition, has_tags, quote_tags
 from dynamo.api.s3.call import S3Call, check_object_key
-from dynamo.api.s3.conditions import OF_DELETES, delete_condition
 from dynamo.api.s3.errors import S3Error, code_of
 from dynamo.api.s3.retention.object_lock import may_bypass, require_unlocked
-from dynamo.api.s3.store import READS, WRITES, S3Store, version_headers
+from dynamo.api.s3.store import READS, WRITES, S3Store, etag_of, version_headers
 from dynamo.api.s3.uploads import read_document, refuse_unsupported
 from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
@@ -25,6 +25,7 @@ from dynamo.coordinator.requests import require_recent_read
 from dynamo.coordinator.unfinished_uploads import gather
 from dynamo.coordinator.versioning.version_changes import remove_version
 from dynamo.core.retention.object_lock import can_lock
+from dynamo.core.versions.conditions import Condition, if_present
 from dynamo.core.versions.file_versions import NULL, is_delete_marker, is_id, versioning_of
 from dynamo.errors import QuorumNotMet, Replaced
 
@@ -48,7 +49,7 @@ class Deleted:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or one of its versions. It is no error if there is none."""
     call.request.access.require("write", call.bucket, call.key)
-    refuse_unsupported(call, heeded=OF_DELETES)
+    refuse_unsupported(call, heeded=(b"if-match",))
     if_match, bypass = call.header("if-match"), may_bypass(call)
     done = await _delete(store, call, call.key, call.version_id, if_match, bypass=bypass)
     headers = version_headers(done.marker_id or done.version_id)
@@ -69,7 +70,7 @@ async def _delete(
             "A condition applies only to the current version. Leave out the id.",
         )
     if not version_id:
-        condition = delete_condition(call, key, if_match)
+        condition = _condition(call, key, if_match)
         try:
             written = await store.coordinator.delete(
                 call.bucket, key, options=WRITES, condition=condition, attempt=attempt, left=left
@@ -103,6 +104,13 @@ async def _delete(
     if can_lock(properties):
         await _require_gone(store, call.bucket, key, version_id, bypass=bypass)
     return Deleted(version_id)
+
+
+def _condition(call: S3Call, key: str, if_match: str | None) -> Condition | None:
+    """Return the condition of a delete. As on AWS, `*` fails with 412 if there is no object."""
+    if if_match is not None and not has_tags(if_match):
+        return if_present
+    return admit_condition(call.request, call.bucket, key, quote_tags(if_match), None, etag_of)
 
 
 async def _delete_unread(

@@ -12,6 +12,7 @@ from dynamo.api.object_response import (
     serve_despite_replacement,
     serve_version,
 )
+from dynamo.api.reading.conditions import OF_WRITES, quote_tags
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import checksum_type
 from dynamo.api.s3.copying import copy
@@ -31,7 +32,6 @@ from dynamo.api.s3.store import (
     etag_of,
     meta_headers,
     new_version_headers,
-    quote_tags,
     version_headers,
 )
 from dynamo.api.s3.uploads import DEFAULT_TYPE, read_upload, store_object
@@ -79,7 +79,7 @@ def written_headers(call: S3Call, made: Version) -> Headers:
 
 async def get(store: S3Store, call: S3Call) -> Answer | None:
     """Return an object, or only its headers for a HEAD."""
-    for name in (b"if-match", b"if-none-match"):
+    for name in OF_WRITES:
         if name in call.fields:
             value = quote_tags(call.fields[name].decode("latin-1"))
             call.request.head.fields[name] = (value or "").encode("latin-1")

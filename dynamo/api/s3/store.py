@@ -8,6 +8,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.object_response import http_date
+from dynamo.api.reading.conditions import OF_READS
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.write_headers import HIDDEN_MARK, STORED
 from dynamo.coordinator.coordinator import Coordinator
@@ -88,16 +89,6 @@ def new_version_headers(version_id: str) -> list[tuple[bytes, bytes]]:
     There is none while versioning is suspended, as on AWS.
     """
     return [] if version_id == NULL else version_headers(version_id)
-
-
-def quote_tags(header: str | None) -> str | None:
-    """Return an `If-Match` or `If-None-Match` header in the form that HTTP demands.
-
-    Many S3 clients send an ETag without its quotes.
-    """
-    if header is None or '"' in header or header.strip() == "*":
-        return header
-    return ", ".join(f'"{tag.strip()}"' for tag in header.split(","))
 
 
 def etag_of(etag: str) -> str:
@@ -181,10 +172,7 @@ def unsupported(
 
 _REFUSED = frozenset(
     (
-        b"if-match",
-        b"if-none-match",
-        b"if-modified-since",
-        b"if-unmodified-since",
+        *OF_READS,
         b"x-amz-storage-class",
         b"x-amz-website-redirect-location",
         b"x-amz-acl",

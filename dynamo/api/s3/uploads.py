@@ -9,15 +9,16 @@ import re
 from collections.abc import Container
 
 from dynamo.api.parameters import read_attempt
+from dynamo.api.reading.conditions import OF_WRITES, admit_condition, quote_tags
 from dynamo.api.s3.bodies import CheckedBody, FramedBody, SentDigests
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
-from dynamo.api.s3.conditions import OF_WRITES, read_condition
 from dynamo.api.s3.errors import S3Error
-from dynamo.api.s3.store import WRITES, S3Store, stored_meta, unsupported
+from dynamo.api.s3.store import WRITES, S3Store, etag_of, stored_meta, unsupported
 from dynamo.api.server.request_body import read_all
 from dynamo.coordinator.requests import ByteSource, Upload, WriteResult
 from dynamo.core.access.signature_v4 import FrameSigner
+from dynamo.core.versions.conditions import Condition
 
 DEFAULT_TYPE = "binary/octet-stream"
 
@@ -73,6 +74,14 @@ async def store_object(store: S3Store, call: S3Call, upload: Upload) -> WriteRes
         attempt=read_attempt(call.request),
         left=call.request.has_client_left,
     )
+
+
+def read_condition(call: S3Call) -> Condition | None:
+    """Return the condition on the object that a call writes, or None if it has none."""
+    if OF_WRITES.isdisjoint(call.fields):
+        return None
+    tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
+    return admit_condition(call.request, call.bucket, call.key, *tags, etag_of)
 
 
 def _default(claims: SentDigests) -> str:

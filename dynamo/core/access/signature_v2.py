@@ -16,10 +16,13 @@ import attrs
 from dynamo.core.access.signature_v4 import (
     Fields,
     RequestLine,
-    decode_value,
     read_http_date,
     require_recent,
     signed_in_query,
+)
+from dynamo.core.query import (
+    decode_value,
+    split_query,
 )
 from dynamo.errors import AccessDenied
 
@@ -72,7 +75,7 @@ class OldSignature:
         # An escaped name chooses the same operation as a plain one, so it is covered too.
         parts = sorted(
             (name, decode_value(value) if equals else None)
-            for name, equals, value in _pieces(line.query)
+            for name, equals, value in split_query(line.query)
             if name in _SIGNED
         )
         query = b"&".join(n if v is None else n + b"=" + v for n, v in parts)
@@ -82,13 +85,6 @@ class OldSignature:
         for end in (b"", b"/") if path.count(b"/") == 1 else (b"",):
             resource = path + end + (b"?" + query if query else b"")
             yield b"\n".join((line.method, *about, self.date, amz + resource))
-
-
-def _pieces(query: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield the decoded name, the equals sign if there is one, and the value of each parameter."""
-    for piece in filter(None, query.split(b"&")):
-        name, equals, value = piece.partition(b"=")
-        yield unquote_to_bytes(name), equals, value
 
 
 def sign_old(secret: str, text: bytes) -> bytes:
@@ -146,7 +142,7 @@ def _from_header(given: bytes, fields: Fields, now: float) -> OldSignature:
 
 
 def _from_query(query: bytes, now: float) -> OldSignature:
-    given = {name: unquote_to_bytes(value) for name, _, value in _pieces(query)}
+    given = {name: unquote_to_bytes(value) for name, _, value in split_query(query)}
     expires = given.get(b"Expires", b"")
     if not expires.isdigit() or len(expires) > 18:
         raise AccessDenied("bad_expiry", "A link needs Expires, in seconds since 1970.")

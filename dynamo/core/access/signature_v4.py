@@ -19,6 +19,9 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import attrs
 
+from dynamo.core.query import (
+    parse_query,
+)
 from dynamo.errors import AccessDenied
 
 ALGORITHM = b"AWS4-HMAC-SHA256"
@@ -190,7 +193,7 @@ def _from_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
 
 
 def _from_query(line: RequestLine, now: float) -> ClientSignature:
-    given = dict(_parse(line.query))
+    given = dict(parse_query(line.query))
     try:
         algorithm, credential, time, names, value = (
             given[b"X-Amz-" + name]
@@ -306,7 +309,7 @@ def signed_in_query(query: bytes) -> dict[bytes, bytes]:
     """
     if b"Signature=" not in query:
         return {}
-    pairs = ((name.lower(), value) for name, value in _parse(query))
+    pairs = ((name.lower(), value) for name, value in parse_query(query))
     return {name: value for name, value in pairs if _MOVED.fullmatch(name)}
 
 
@@ -351,20 +354,8 @@ def _time(seconds: float) -> bytes:
 
 def _canonical_query(query: bytes) -> bytes:
     """Return the query with its parameters sorted and encoded the same way, without a signature."""
-    pairs = [(_encode(n), _encode(v)) for n, v in _parse(query) if n != b"X-Amz-Signature"]
+    pairs = [(_encode(n), _encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"]
     return b"&".join(name + b"=" + value for name, value in sorted(pairs))
-
-
-def _parse(query: bytes) -> Iterable[tuple[bytes, bytes]]:
-    """Yield the decoded names and values of a query."""
-    for piece in filter(None, query.split(b"&")):
-        name, _, value = piece.partition(b"=")
-        yield unquote_to_bytes(name), decode_value(value)
-
-
-def decode_value(value: bytes) -> bytes:
-    """Decode a value in a query. A plus is a space, as it is for the handlers of requests."""
-    return unquote_to_bytes(value.replace(b"+", b" "))
 
 
 def _encode(text: bytes) -> bytes:

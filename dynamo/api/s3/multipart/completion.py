@@ -14,6 +14,7 @@ import attrs
 from blake3 import blake3
 
 from dynamo.api.parameters import read_attempt
+from dynamo.api.reading.conditions import OF_WRITES
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import (
     DEFAULT,
@@ -24,7 +25,6 @@ from dynamo.api.s3.checksums import (
     joint_checksum,
     read_algorithm,
 )
-from dynamo.api.s3.conditions import OF_WRITES, read_condition
 from dynamo.api.s3.copying import checksum_elements
 from dynamo.api.s3.encryption import encryption_headers, read_key
 from dynamo.api.s3.errors import S3Error
@@ -49,7 +49,7 @@ from dynamo.api.s3.store import (
     new_version_headers,
     stored_meta,
 )
-from dynamo.api.s3.uploads import DEFAULT_TYPE, read_document, refuse_unsupported
+from dynamo.api.s3.uploads import DEFAULT_TYPE, read_condition, read_document, refuse_unsupported
 from dynamo.api.s3.xml import child_text, element, parse, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request_body import BufferedBody

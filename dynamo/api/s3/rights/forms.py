@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from urllib.parse import quote, urlencode, urlsplit
 
 from dynamo.api.multipart_form import Form, FormPart, multipart_boundary, read_field
+from dynamo.api.reading.conditions import OF_WRITES
 from dynamo.api.s3 import objects
 from dynamo.api.s3.call import S3Call, check_object_key
 from dynamo.api.s3.errors import DECLARATION, XML, S3Error
@@ -37,7 +38,6 @@ _HEADERS = re.compile(
 )
 """Matches the fields that have the meaning of a header."""
 
-_CONDITIONS = (b"if-match", b"if-none-match")
 _SIGNED = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-signature")
 
 
@@ -55,7 +55,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
     if policy is not None:
         policy.check({**fields, "bucket": call.bucket}, store.wall_clock())
         body = _Bounded(file, *policy.size_range())
-    kept = {name: request.head.fields[name] for name in _CONDITIONS if name in request.head.fields}
+    kept = {name: request.head.fields[name] for name in OF_WRITES if name in request.head.fields}
     request.head.fields = {
         **_headers(fields),
         **kept,

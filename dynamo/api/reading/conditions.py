@@ -1,0 +1,51 @@
+"""The conditions that clients put on writes and deletes: `If-Match` and `If-None-Match`.
+
+`dynamo.api.server.conditional` compares them with a file, also for reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dynamo.api.server.conditional import write_condition
+from dynamo.api.server.request import Request
+from dynamo.core.versions.conditions import Condition
+
+OF_WRITES = frozenset((b"if-match", b"if-none-match"))
+"""The headers with conditions that a write can heed."""
+
+OF_READS = OF_WRITES | {b"if-modified-since", b"if-unmodified-since"}
+"""The headers with conditions that a read heeds."""
+
+
+def admit_condition(
+    request: Request,
+    bucket: str,
+    key: str,
+    if_match: str | None,
+    if_none_match: str | None,
+    shown: Callable[[str], str] = str,
+) -> Condition | None:
+    """Return the condition of a write, as `write_condition` does, if the client may ask for it.
+
+    The answer to a condition with ETags tells something of the content. So raise `AccessDenied` if
+    the client may not read the file.
+    """
+    if has_tags(if_match) or has_tags(if_none_match):
+        request.access.require("GetObject", bucket, key)
+    return write_condition(if_match, if_none_match, shown)
+
+
+def has_tags(header: str | None) -> bool:
+    """Return True if a condition names ETags, and not just any file."""
+    return header is not None and header.strip() != "*"
+
+
+def quote_tags(header: str | None) -> str | None:
+    """Return an `If-Match` or `If-None-Match` header in the form that HTTP demands.
+
+    Many S3 clients send an ETag without its quotes.
+    """
+    if header is None or '"' in header or not has_tags(header):
+        return header
+    return ", ".join(f'"{tag.strip()}"' for tag in header.split(","))

@@ -1,0 +1,42 @@
+"""The parser of queries, and of forms in the same encoding.
+
+Signatures, bucket policies and handlers all use it. If they read a query in different ways, a
+client could be allowed one thing and do another.
+"""
+
+from __future__ import annotations
+
+from urllib.parse import unquote_to_bytes
+
+Parameters = list[tuple[bytes, bytes]]
+"""Decoded names and values, in the order in which the client sent them."""
+
+
+def parse_query(query: bytes) -> Parameters:
+    """Return the parameters of a query. A parameter without a value has the value b""."""
+    if not query:
+        return []
+    return [(name, decode_value(value)) for name, _, value in split_query(query)]
+
+
+def split_query(query: bytes) -> list[tuple[bytes, bytes, bytes]]:
+    """Return the decoded name, the equals sign if there is one, and the encoded value of each
+    parameter."""
+    pieces = [piece.partition(b"=") for piece in query.split(b"&") if piece]
+    return [(unquote_to_bytes(name), equals, value) for name, equals, value in pieces]
+
+
+def decode_value(value: bytes) -> bytes:
+    """Decode the value of a parameter. A plus stands for a space."""
+    return unquote_to_bytes(value.replace(b"+", b" "))
+
+
+def count_parameters(query: bytes) -> int:
+    """Return the number of parameters without decoding them, to refuse too many."""
+    pieces = query.split(b"&")
+    return len(pieces) - pieces.count(b"")
+
+
+def find_values(query: bytes, name: bytes) -> list[bytes]:
+    """Return the values of the parameters with this name."""
+    return [decode_value(value) for given, _, value in split_query(query) if given == name]
