@@ -1,0 +1,29 @@
+# One node on each of several machines, with TLS and keys. docs/INSTALL.md has the steps.
+# Each machine has this file, and beside it a file `.env` like env.example.
+
+name: dynamo
+
+services:
+  node:
+    build: ../..
+    image: dynamo-node
+    restart: unless-stopped
+    stop_grace_period: 30s
+    # Gossip uses UDP, and needs the true addresses of the other machines.
+    network_mode: host
+    ulimits: {nofile: 65536}
+    environment:
+      DYNAMO_NAME: ${NODE_NAME:?give each machine a name of its own in .env}
+      DYNAMO_NODE_ZONE: ${ZONE:-z1}
+      DYNAMO_ADVERTISE_API: ${ADDRESS:?give the address of this machine in .env}:8001
+      DYNAMO_ADVERTISE_S3: ${ADDRESS}:9001
+      DYNAMO_ADVERTISE_CLUSTER: ${ADDRESS}:7001
+      DYNAMO_JOIN: ${SEEDS:?list the first machines in .env}
+      DYNAMO_CLUSTER_NAME: ${CLUSTER:?give the cluster a name in .env}
+      DYNAMO_CLUSTER_SECRET: ${SECRET:?give all machines the same secret in .env}
+      DYNAMO_ADMIN_TOKEN: ${ADMIN_TOKEN:?give all machines the same admin token in .env}
+      DYNAMO_METRICS_TOKEN: ${METRICS_TOKEN:-}
+      DYNAMO_ACCESS: keys
+    volumes: ["data:/data"]
+
+volumes: {data: {}}

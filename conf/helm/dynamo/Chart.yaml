@@ -1,0 +1,5 @@
+apiVersion: v2
+name: dynamo
+description: A store for files on many machines, without a leader
+type: application
+version: 0.1.0

@@ -1,0 +1,36 @@
+# docs/INSTALL.md has the steps.
+
+# No registry has the image. Build it from the Dockerfile, and push it to a registry of yours.
+image: dynamo-node:latest
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# To get more nodes, raise this. Before you lower it, run `dynamo ring leave` for the last node.
+nodes: 3
+
+# The name of the cluster, which can never be changed. By default that of the Helm release.
+clusterName: ""
+
+# A Secret that you make, with the keys cluster-secret, admin-token and, if you like, metrics-token.
+# The chart makes none, because access keys and encrypted files are lost if it is made anew.
+secretName: dynamo
+
+# Each node has a volume. It must be a disk or a block device: LMDB does not work over NFS.
+storage:
+  size: 100Gi
+  className: ""
+
+# Further host names by which clients reach the nodes, such as that of a load balancer.
+hostNames: []
+serviceType: ClusterIP
+
+# False lets several nodes share a machine. One failure can then take all copies of a file.
+oneNodePerMachine: true
+nodeSelector: {}
+tolerations: []
+
+resources:
+  requests: {cpu: 500m, memory: 512Mi}
+
+# Further settings as variables (conf/node.yaml), such as DYNAMO_LOG_FORMAT: json.
+settings: {}

@@ -1,0 +1,85 @@
+# Alerts for a cluster. With `critical`, files are affected. With `warning`, somebody should act.
+# `dynamo doctor` explains each problem, and says what to do.
+
+groups:
+  - name: dynamo-is-it-well
+    rules:
+      - alert: DynamoFilesAffected
+        expr: max by (cluster, code) (dynamo_problems{severity="bad"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Files cannot be read or written, or may be lost: {{ $labels.code }}."
+          description: Run `dynamo doctor`.
+      - alert: DynamoNeedsAttention
+        # The problem disk_fills has an alert of its own.
+        expr: max by (cluster, code) (dynamo_problems{severity="warn",code!="disk_fills"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node has reported {{ $labels.code }} for 15 minutes."
+          description: Run `dynamo doctor`.
+      - alert: DynamoNodeSilent
+        expr: up{job="dynamo"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus gets no metrics from {{ $labels.instance }}."
+          description: Run `dynamo status`. If the node is well, check the token and ca.pem.
+      - alert: DynamoClusterSilent
+        expr: max by (cluster) (up{job="dynamo"}) == 0 or absent(up{job="dynamo"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus gets no metrics from any node.
+          description: Run `dynamo status`. If the cluster is well, check the token and ca.pem.
+      - alert: DynamoCopiesDamaged
+        expr: sum by (cluster, instance) (increase(dynamo_corrupt_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged copies in the last hour."
+          description: Other nodes replace them. Replace the disk if this happens again.
+
+  - name: dynamo-is-it-fast
+    rules:
+      # Only the routes by which clients use files count. Status 501 is no failure.
+      - record: dynamo:requests:rate5m
+        expr: >-
+          sum by (cluster, instance, status) (rate(dynamo_requests_total{
+            route=~"/v1/buckets.*|/<rest:path>|/(file|create|read|update|delete)/.*|none"}[5m]))
+      - alert: DynamoRequestsFail
+        expr: >-
+          sum by (cluster) (dynamo:requests:rate5m{status=~"500|503|507"})
+            / sum by (cluster) (dynamo:requests:rate5m) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests fail."
+          description: Run `dynamo doctor`. Status 507 may also mean that a bucket is at its limit.
+      - alert: DynamoCopiesLate
+        # The time of a whole request says little, because large files take long.
+        expr: >-
+          sum by (cluster, instance) (rate(dynamo_replica_operations_total{outcome="late"}[5m]))
+            / sum by (cluster, instance) (rate(dynamo_replica_operations_total[5m])) > 0.05
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Other nodes answer {{ $labels.instance }} too late."
+          description: Look for a slow disk or network, or add a node.
+
+  - name: dynamo-is-it-full
+    rules:
+      - alert: DynamoDiskFills
+        expr: dynamo_problems{code="disk_fills"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has little room, or will soon be full."
+          description: Make room, or add a node. `dynamo status` says when it will be full.
+      - alert: DynamoDiskAlmostFull
+        expr: dynamo_disk_free_bytes / dynamo_disk_size_bytes < 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
+          description: Make room, or add a node. A full node stores no new files.
