@@ -28,7 +28,7 @@ from twisted.python import usage
 from twisted.python.components import Componentized
 
 from dynamo import log
-from dynamo.config import Config, ConfigError, load
+from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.environment import locate
 from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.errors import DynamoError
@@ -142,9 +142,33 @@ class NodeService(MultiService):
 
     def restart(self, clock: Any, why: str) -> None:
         """Stop the node and start it again, because its store is damaged."""
+        again = partial(self._restarter.restart, f"The store is damaged: {why}.")
+        self._stop_and(again, clock, RESTART_S)
+
+    def heed_requests(self, reactor: Any, config: Config) -> None:
+        """Start the node again when `dynamo expand` asks for it."""
+        take = partial(restart_request.take_restart_request, config.node.data_dir)
+
+        def again() -> None:
+            _remove_pid_file(self._twistd)
+            self._restarter.restart_on_request()
+
+        def look() -> None:
+            _aside(reactor)(take).addCallback(looked)
+
+        def looked(is_requested: bool) -> None:
+            if is_requested:
+                log.make_logger().info("This node starts again, with its new configuration.")
+                self._stop_and(again, reactor, config.limits.shutdown_grace + RESTART_S)
+            else:
+                reactor.callLater(restart_request.LOOK_S, look)
+
+        looked(False)
+
+    def _stop_and(self, again: Callable[[], object], clock: Any, seconds: float) -> None:
+        """Call `again` when the node has stopped, but after so many seconds at the latest."""
         if self.running and self._stopping is None:
-            again = partial(self._restarter.restart, f"The store is damaged: {why}.")
-            clock.callLater(RESTART_S, again)
+            clock.callLater(seconds, again)
             self._stopping = maybeDeferred(self._node.stopService).addBoth(lambda _: again())
 
 
@@ -189,13 +213,19 @@ def makeService(options: Options) -> IService:
         raise SystemExit(text if text.startswith(path) else f"{path}: {text}") from None
     twistd = getattr(options, "parent", None) or {}
     observer, reopen = _observer(config, twistd, reactor)
-    heed = partial(heed_signals, reactor, reopen)
+    heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config))
     manager = ServiceManager(
         os.environ.get("NOTIFY_SOCKET", ""), lambda: node.self_check.why_not_ready(), reactor
     )
     restarter = _restarter(config, twistd)
-    service = NodeService(node, observer, heed, twistd, TurnWatch(reactor), manager, restarter)
+    turns = TurnWatch(reactor)
+    service: NodeService = NodeService(node, observer, heed, twistd, turns, manager, restarter)
     return service
+
+
+def _heed(reactor: Any, reopen: Callable[[], None], heed_requests: Callable[[], None]) -> None:
+    heed_signals(reactor, reopen)
+    heed_requests()
 
 
 def _restarter(config: Config, twistd: Mapping[str, Any]) -> Restarter:

@@ -90,6 +90,17 @@ class Restarter:
         finally:
             os._exit(1)
 
+    def restart_on_request(self) -> NoReturn:
+        """Replace the process, so that it reads its configuration again. The node has stopped."""
+        self._once.acquire()
+        try:
+            if self.is_wanted:
+                self._replace(0)
+        except OSError as error:
+            log.critical("This node cannot start again by itself: {why}", why=error)
+        finally:
+            os._exit(1 if self.is_wanted else 0)
+
     def _signalled(self, number: int) -> None:
         signal.alarm(HANDLER_S)
         cause = "The store's file is damaged, most likely."

@@ -13,13 +13,19 @@ from dynamo.errors import PeerBroke
 from dynamo.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
 
 
-class DiskSpace(msgspec.Struct, frozen=True):
+class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
     """The space on the file system that has a node's data, in bytes."""
 
     size: int
 
     free: int
     """The space that the node can still use."""
+
+    id: str = ""
+    """It is equal for nodes on the same file system of the same machine. Empty if not known."""
+
+    bytes_per_day: int | None = None
+    """The pace at which the disk fills (`dynamo.core.room`). None if not known."""
 
 
 class NodeInfo(msgspec.Struct, frozen=True):

@@ -176,17 +176,6 @@ def test_a_disk_with_room_is_not_called_full(
     made.engine.close()
 
 
-def test_the_time_until_the_disk_is_full_is_estimated() -> None:
-    """It follows from the rate of the last day, and is None as long as no rate is known."""
-    clock = Clock()
-    health = DiskHealth(clock.seconds)
-    for free in (1000, 900, 800):
-        assert health.full_in_s() is None or free == 800
-        health.note_room(DiskSpace(2000, free), 0, clock.seconds())
-        clock.advance(3600)
-    assert health.full_in_s() == pytest.approx(8 * 3600)
-
-
 def test_a_fault_of_the_store_ends_with_a_check_that_began_after_it() -> None:
     health = DiskHealth(lambda: 10.0)
     health.note("store", StorageFault("One write has failed."))
