@@ -118,7 +118,7 @@ class PeerApi:
             return json_answer({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
             self._heard(origin)
-        kinds: set[type[peer_messages.PeerRequest]] = {type(op) for op in ops}
+        kinds: set[type[peer_messages.PeerRequest]] = set(map(type, ops))
         request.foreground = kinds <= FOREGROUND
         why = self._why_not(origin, kinds)
         if why:

@@ -9,12 +9,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TypeVar
 
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-
-T = TypeVar("T")
 
 
 class Timeout:
@@ -62,25 +58,6 @@ class TimeoutQueue:
             self._ticking = True
             self.clock.callLater(self.seconds, self._tick)
         return watch
-
-    def with_timeout(self, asked: Deferred[T], too_late: Callable[[], T]) -> Deferred[T]:
-        """Cancel `asked` if it takes too long, and then fire with the result of `too_late()`.
-
-        This does the same as `Deferred.addTimeout`.
-        """
-        late = False
-
-        def give_up() -> None:
-            nonlocal late
-            late = True
-            asked.cancel()
-
-        def ended(result: T) -> T:
-            watch.cancel()
-            return too_late() if late else result
-
-        watch = self.start_timeout(give_up)
-        return asked.addBoth(ended)
 
     def expire(self) -> None:
         """Fire all timeouts now."""

@@ -11,10 +11,10 @@ take long. So new requests then do not wait for a late batch.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -50,13 +50,16 @@ LATE_MAX = 8
 Request = PeerRequest | Callable[[], PeerRequest]
 """A request, or a function that makes it when its batch leaves."""
 
-Send = Callable[[Sequence[PeerRequest]], Deferred[Sequence[PeerReply]]]
+Replies = Sequence[PeerReply]
+Send = Callable[[Sequence[PeerRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
+Batch = dict[Deferred[PeerReply], PeerRequest]
+"""Requests in their order, each under the Deferred that waits for its reply."""
 
 
 class BatchQueue:
     """A queue of requests to the member `peer`, with at most `in_flight_max` batches on their way.
 
-    `send` sends one batch, and fires with one reply for each request, in the same order. The set
+    `send` sends one batch, and returns one reply for each request, in the same order. The set
     `filled` contains this queue while requests wait in it. `is_slow()` returns True while a batch
     may wait for a slow disk. Then more are sent if the last one is late.
     """
@@ -87,9 +90,7 @@ class BatchQueue:
         self._queued_bytes = 0
         self._gave_up = 0
         """Requests that callers cancelled since the queue was last cleared of them."""
-        self._under_way: dict[
-            Deferred[Sequence[PeerReply]], list[tuple[PeerRequest, Deferred[PeerReply]]]
-        ] = {}
+        self._under_way: dict[Deferred[Replies], Batch] = {}
 
     def call(self, op: Request) -> Deferred[PeerReply]:
         """Queue one request. The Deferred fires with its reply.
@@ -97,8 +98,10 @@ class BatchQueue:
         Fails with the error that the peer reported, with a `PeerFault`, or with `Overloaded` if the
         queue is full. If the caller cancels the Deferred, the request may still be carried out.
         """
-        if self._is_full() and not self._make_room():
-            return fail(Overloaded(f"queue to {self.peer}"))
+        while len(self._queue) >= QUEUE_MAX or self._queued_bytes >= QUEUE_BYTES_MAX:
+            if not self._gave_up:
+                return fail(Overloaded(f"queue to {self.peer}"))
+            self._remove_cancelled()
         done: Deferred[PeerReply] = Deferred(self._given_up)
         self._put(op, done)
         return done
@@ -117,7 +120,8 @@ class BatchQueue:
         self._queue.append((op, done, size))
         self._filled.add(self)
         self._queued_bytes += size
-        self._flush_soon()
+        if not self._flushing:
+            self._flush_soon()
 
     @property
     def is_batching(self) -> bool:
@@ -137,35 +141,29 @@ class BatchQueue:
     def _break_off(self) -> None:
         """Cancel every batch in which no caller waits for any request any more."""
         for sent, batch in list(self._under_way.items()):
-            if all(done.called for _, done in batch):
+            if all(done.called for done in batch):
                 sent.cancel()
 
-    def _is_full(self) -> bool:
-        return len(self._queue) >= QUEUE_MAX or self._queued_bytes >= QUEUE_BYTES_MAX
-
-    def _make_room(self) -> bool:
-        """Remove cancelled requests from the queue. Return True if there is room for one more."""
-        if self._gave_up:
-            self._queue = deque(entry for entry in self._queue if not entry[1].called)
-            self._queued_bytes = sum(size for _, _, size in self._queue)
-            self._gave_up = 0
-        return not self._is_full()
+    def _remove_cancelled(self) -> None:
+        self._queue = deque(entry for entry in self._queue if not entry[1].called)
+        self._queued_bytes = sum(size for _, _, size in self._queue)
+        self._gave_up = 0
 
     def _flush_soon(self) -> None:
-        if not self._flushing and self._may_send():
+        """Send the next batch at the end of this turn, unless it has to wait for another."""
+        if self._in_flight < self._in_flight_max or self._may_overtake():
             self._flushing = True
             self._clock.callLater(0, self._flush)
 
-    def _may_send(self) -> bool:
-        if self._in_flight < self._in_flight_max:
-            return True
+    def _may_overtake(self) -> bool:
+        """Return True if the last batch is late, and probably waits for a slow disk."""
         if self._in_flight >= LATE_MAX or not self._is_slow():
             return False
         return self._clock.seconds() - self._sent_at > LATE_S
 
     def _flush(self) -> None:
         self._flushing = False
-        batch: list[tuple[PeerRequest, Deferred[PeerReply]]] = []
+        batch: Batch = {}
         size = 0
         while self._queue and len(batch) < OPS_MAX:
             op, done, each = self._queue[0]
@@ -174,7 +172,7 @@ class BatchQueue:
             self._queue.popleft()
             self._queued_bytes -= each
             if not done.called:  # It is called if the caller cancelled while the request waited.
-                batch.append((op if isinstance(op, PeerRequest) else op(), done))
+                batch[done] = op if isinstance(op, PeerRequest) else op()
                 size += each
                 if each > ALONE_BYTES:
                     break
@@ -188,47 +186,47 @@ class BatchQueue:
         else:
             self._in_flight += 1
         self._sent_at = self._clock.seconds()
-        sent = self._send([op for op, _ in batch])
+        sent = ensureDeferred(self._send(list(batch.values())))
         self._under_way[sent] = batch
-        sent.addBoth(self._ended, sent, is_alone)
-        sent.addCallbacks(self._answered, self._failed, callbackArgs=(batch,), errbackArgs=(batch,))
-        sent.addErrback(self._failed, batch)
-        if self._queue:
+        sent.addBoth(self._end_batch, sent, is_alone)
+        if self._queue and not self._flushing:
             self._flush_soon()
 
-    def _answered(
-        self, replies: Sequence[PeerReply], batch: list[tuple[PeerRequest, Deferred[PeerReply]]]
+    def _end_batch(
+        self, result: Replies | Failure, sent: Deferred[Replies], is_alone: bool
     ) -> None:
-        if len(replies) != len(batch):
-            raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
-        if replies[0] == AGAIN:  # Then nothing was done, and trying again could go on for ever.
-            raise PeerBroke(self.peer, "answered no request of a batch")
-        for (op, done), reply in zip(batch, replies, strict=True):
-            if done.called:
-                continue
-            if reply == AGAIN:
-                self._put(op, done)
-            elif isinstance(reply, ErrorReply):
-                done.errback(Failure(decode_error(self.peer, reply)))
-            else:
-                done.callback(reply)
-
-    def _failed(
-        self, failure: Failure, batch: list[tuple[PeerRequest, Deferred[PeerReply]]]
-    ) -> None:
-        for _, done in batch:
-            if not done.called:
-                done.errback(failure)
-
-    def _ended(self, result: Any, sent: Deferred[Sequence[PeerReply]], is_alone: bool) -> Any:
-        self._under_way.pop(sent, None)
+        """Make way for the next batch, and give each caller its reply or the batch's failure."""
+        batch = self._under_way.pop(sent)
         if is_alone:
             self._alone -= 1
         else:
             self._in_flight -= 1
-        if self._queue:
+        if self._queue and not self._flushing:
             self._flush_soon()
-        return result
+        if not isinstance(result, Failure):
+            try:
+                self._hand_out(result, batch)
+                return
+            except Exception:
+                result = Failure()
+        for done in batch:
+            if not done.called:
+                done.errback(result)
+
+    def _hand_out(self, replies: Replies, batch: Batch) -> None:
+        if len(replies) != len(batch):
+            raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
+        if replies[0] == AGAIN:  # Then nothing was done, and trying again could go on for ever.
+            raise PeerBroke(self.peer, "answered no request of a batch")
+        for done, reply in zip(batch, replies, strict=True):
+            if done.called:
+                continue
+            if not isinstance(reply, ErrorReply):
+                done.callback(reply)
+            elif reply == AGAIN:
+                self._put(batch[done], done)
+            else:
+                done.errback(Failure(decode_error(self.peer, reply)))
 
 
 def weight(op: Request) -> int:

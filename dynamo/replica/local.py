@@ -7,7 +7,7 @@ need the coordinator, because this layer must not import it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeGuard
+from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.python.failure import Failure
@@ -29,6 +29,7 @@ from dynamo.wire.peer_messages import PeerReply, PeerRequest, ReadReply, Reserve
 from dynamo.wire.proposal_messages import Promised
 
 Handler = Callable[[Any], Any]
+"""Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
 OneKey = peer_messages.Read | peer_messages.Inspect | peer_messages.StampRead
 """The requests about the stored record of one key."""
 
@@ -90,19 +91,12 @@ class LocalReplica:
         return False
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
-        return maybeDeferred(self._handle, op)
+        return maybeDeferred(self.handlers.get(type(op), _refuse), op)
 
     def call_when_sent(
         self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
     ) -> Deferred[PeerReply]:
         return self.call(make())
-
-    def _handle(self, op: PeerRequest) -> Any:
-        """Return the reply, or a Deferred of it if another thread has to work for it."""
-        handler = self.handlers.get(type(op))
-        if handler is None:
-            raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
-        return handler(op)
 
     def answer(self, ops: Sequence[PeerRequest]) -> Deferred[list[PeerReply]]:
         """Answer a peer's batch. Fire with one reply for each request, in the same order.
@@ -110,7 +104,7 @@ class LocalReplica:
         A request that fails gets an `ErrorReply`. All merges of the batch are written in one job,
         because most of a small write's cost can then be shared.
         """
-        merges = [op for op in ops if _is_plain_merge(op)]
+        merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
         if len(merges) < 2:
             return self._answer_each(ops)
         # If the peer gives up, only `done` is cancelled, and the merges go on.
@@ -118,11 +112,12 @@ class LocalReplica:
         if len(merges) == len(ops):
             self._merge_together(merges).chainDeferred(done)
             return done
-        others = self._answer_each([op for op in ops if not _is_plain_merge(op)])
+        merge_ids = set(map(id, merges))
+        others = self._answer_each([op for op in ops if id(op) not in merge_ids])
 
         def in_order(both: list[list[PeerReply]]) -> list[PeerReply]:
             merged, answered = map(iter, both)
-            return [next(merged if _is_plain_merge(op) else answered) for op in ops]
+            return [next(merged if id(op) in merge_ids else answered) for op in ops]
 
         both = gatherResults([self._merge_together(merges), others], consumeErrors=True)
         both.addCallback(in_order).chainDeferred(done)
@@ -150,27 +145,26 @@ class LocalReplica:
         """
         replies: list[Any] = []
         done: Deferred[list[PeerReply]] = Deferred()
-        left = 0
+        waiting: dict[int, Deferred[PeerReply]] = {}
 
-        def took(result: PeerReply | Failure, index: int) -> None:
-            nonlocal left
-            replies[index] = _fault(result) if isinstance(result, Failure) else result
-            left -= 1
-            if not left and not done.called:
+        def took(result: PeerReply | Failure, place: int) -> None:
+            replies[place] = _fault(result) if isinstance(result, Failure) else result
+            del waiting[place]
+            if not waiting and not done.called:
                 done.callback(replies)
 
-        for op in ops:
+        for place, op in enumerate(ops):
             try:
-                replies.append(self._handle(op))
+                reply = self.handlers.get(type(op), _refuse)(op)
             except Exception:
-                replies.append(_fault(Failure()))
-        # Most replies are there at once, and need no callback.
-        waiting = [(n, reply) for n, reply in enumerate(replies) if isinstance(reply, Deferred)]
-        left = len(waiting)
-        for index, reply in waiting:
-            reply.addBoth(took, index)
+                reply = _fault(Failure())
+            replies.append(reply)
+            if isinstance(reply, Deferred):  # Most replies are there at once.
+                waiting[place] = reply
         if not waiting:
             done.callback(replies)
+        for place, reply in list(waiting.items()):
+            reply.addBoth(took, place)
         return done
 
     def read_chunk(self, digest: bytes) -> Deferred[bytes]:
@@ -336,9 +330,9 @@ class LocalReplica:
         return peer_messages.InspectReply(owned, held, targets, exchanged)
 
 
-def _is_plain_merge(op: PeerRequest) -> TypeGuard[peer_messages.Merge]:
-    """Return True if the request merges a record for which no hint is needed."""
-    return type(op) is peer_messages.Merge and not op.hint_for
+def _refuse(op: PeerRequest) -> PeerReply:
+    """Stand in for a handler that the node has not added yet."""
+    raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
 
 
 def _scanned(

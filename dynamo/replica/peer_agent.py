@@ -68,9 +68,6 @@ ANSWER_BYTES_MAX = 64 * 1024 * 1024
 PEERS_MAX = 4096
 """Addresses that are remembered."""
 
-OWN_HEADERS = b"x-dynamo-"
-"""Names of headers that nodes send to each other begin with this. Others are not read."""
-
 _DONE = Failure(ResponseDone())
 
 
@@ -83,11 +80,16 @@ class PeerResponse:
     request = None
     previousResponse = None
 
-    def __init__(self, code: int, headers: Headers, body: bytes) -> None:
+    def __init__(self, code: int, fields: dict[bytes, bytes], body: bytes) -> None:
         self.code = code
-        self.headers = headers
+        self._fields = fields
         self.length = len(body)
         self._body = body
+
+    @property
+    def headers(self) -> Headers:
+        """The headers. They are built on demand, because few answers need them."""
+        return Headers({name: [value] for name, value in self._fields.items()})
 
     def deliverBody(self, protocol: IProtocol) -> None:
         protocol.dataReceived(self._body)
@@ -117,10 +119,12 @@ class PeerConnection(Protocol):
         self._peer = peer
         self._socket: Connection | None = None
         """The transport if it can be written to directly, None with TLS."""
-        self._parser = HttpResponseParser(self)
         self._answer: Deferred[IResponse] | None = None
-        self._headers = Headers()
+        self._fields: dict[bytes, bytes] = {}
         self._body: list[bytes] = []
+        # The parser calls the attributes whose names begin with `on_`.
+        self.on_header, self.on_body = self._fields.__setitem__, self._body.append
+        self._parser = HttpResponseParser(self)
         self._size = 0
         self._is_complete = False
         self._is_last = False
@@ -193,27 +197,19 @@ class PeerConnection(Protocol):
 
     def _finish(self) -> None:
         code, body = self._parser.get_status_code(), b"".join(self._body)
-        response = PeerResponse(code, self._headers, body)
+        response = PeerResponse(code, self._fields.copy(), body)
+        self._fields.clear()
+        self._body.clear()
         answer, self._answer = self._answer, None
         idle = self._peer.idle
         self.transport.bufferSize = READ_BYTES
         if len(idle) < self._peer.idle_max and not self._is_last:
-            self._headers, self._body = Headers(), []
             self._size, self._is_complete = 0, False
             idle.append(self)
         else:
             self.transport.loseConnection()
         if answer is not None:
             answer.callback(response)
-
-    # Methods for the parser.
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if name.lower().startswith(OWN_HEADERS):
-            self._headers.addRawHeader(name, value)
-
-    def on_body(self, data: bytes) -> None:
-        self._body.append(data)
 
     def on_message_complete(self) -> None:
         self._is_complete = True

@@ -3,35 +3,28 @@
 Requests wait in several queues, one for each kind of work (`QUEUES`). So a read never waits behind
 a write that has to reach the disk. Chunks are not queued. Each of them is a request of its own.
 
-Every request ends. A peer that is silent for `timeout` seconds counts as unreachable.
+`dynamo.replica.peer_link` sends each batch and each chunk.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
-import treq
-from OpenSSL import SSL
 from treq.client import HTTPClient
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError
-from twisted.internet.error import ConnectError, ConnectingCancelledError
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred
 
-from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
 from dynamo.interfaces import SpokenVersions
 from dynamo.replica.batch_queue import BatchQueue
-from dynamo.replica.http_client import peer_url, secured_address
 from dynamo.replica.older_peers import SINCE, call_older
+from dynamo.replica.peer_link import PeerLink
 from dynamo.wire import control_messages, first_release, node_info, peer_messages, proposal_messages
-from dynamo.wire.member_certificates import certified_name
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
-from dynamo.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
+from dynamo.wire.request_signing import Signer
 
 QUEUES: dict[type[PeerRequest], str] = {
     peer_messages.Read: "read",
@@ -81,27 +74,17 @@ IN_FLIGHT = {
     "forward": 4,
 }
 """The number of batches of one queue that may be on their way to a peer at the same time."""
-OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
-OPS = b"/peer/ops"
 REFUSALS = (400, 413)
 """The HTTP statuses of a peer that cannot read a batch, or finds it too large."""
-
-SILENT_S = 1.0
-"""If a request is cancelled after this many seconds of silence, that counts against the peer."""
-T = TypeVar("T")
 
 
 class RemoteReplica:
     """The stored data of the member `name`, which listens at `address` ("host:port").
 
-    `clock` is the reactor, and `wall_clock` returns seconds since the epoch. `timeout` is the
-    longest silence of the peer, in seconds.
-
-    `evidence(name, ok)` is called after each request, for failure detection. `origin()` returns
-    what each message says about this node's disk, and `heard` receives what a peer's reply says.
+    `origin()` returns what each message says about this node's disk, and `heard` receives what a
+    peer's reply says. `PeerLink` explains the arguments that it gets.
 
     `filled` is shared by all replicas of this node. It contains every queue that is not empty.
-    `is_secured()` returns True if requests to the peer go over TLS. Without it, none do.
     `is_slow()` returns True while this node's disk is slow, because the peer's disk is then likely
     to be slow too. `protocol` knows the peer's version. Without it, the peer has the newest.
     """
@@ -126,17 +109,18 @@ class RemoteReplica:
     ) -> None:
         self.name = name
         self.address = address
-        self._is_secured = is_secured
-        self._secured_address = secured_address(address, certified_name(name) if name else "")
-        self._ahead = 0.0
-        """Seconds by which the peer's clock is ahead of this node's."""
-        self._http = http
+        self._link = PeerLink(
+            name,
+            address,
+            http=http,
+            clock=clock,
+            wall_clock=wall_clock,
+            signer=signer,
+            timeout=timeout,
+            evidence=evidence,
+            is_secured=is_secured,
+        )
         self._clock = clock
-        self._wall_clock = wall_clock
-        self._signer = signer
-        self._timeout = timeout
-        self._patience: TimeoutQueue | None = None
-        self._evidence = evidence
         self._origin = origin
         self._heard = heard
         self._queues: dict[str, BatchQueue] = {}
@@ -167,15 +151,14 @@ class RemoteReplica:
         error = PeerUnreachable(self.name, "went away", sent=False)
         for queue in list(self._queues.values()):
             queue.fail_waiting(error)
-        if self._patience is not None:
-            self._patience.expire()
+        self._link.give_up()
 
     def _add_queue(self, name: str) -> BatchQueue:
         # Queues are made on demand: in a large cluster most members never talk to each other.
         queue = self._queues[name] = BatchQueue(
             self.name,
             self._clock,
-            self._send,
+            self._send_batch,
             IN_FLIGHT[name],
             self._filled,
             is_slow=self._is_slow if name == "read" else lambda: False,
@@ -197,8 +180,8 @@ class RemoteReplica:
 
         `timeout` is in seconds. Raises `PeerUnreachable` or `PeerBroke`.
         """
-        path = b"/peer/hello" + (b"?for=" + quote(asker).encode() if asker else b"")
-        _, data = await self._exchange(b"GET", path, b"", timeout)
+        path = "/peer/hello" + (f"?for={quote(asker)}" if asker else "")
+        _, data = await self._link.ask("GET", path, timeout=timeout)
         try:
             return node_info.decode_hello(data)
         except PeerBroke as error:
@@ -206,17 +189,14 @@ class RemoteReplica:
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
         """Send this node's list of members, and return the peer's. `timeout` is in seconds."""
-        code, data = await self._exchange(b"POST", b"/peer/state", state, timeout)
+        code, data = await self._link.ask("POST", "/peer/state", state, timeout)
         if code == 400 and b"other_cluster" in data:
             raise PeerBroke(self.name or self.address, "belongs to another cluster.name")
         if code != 200:
             raise PeerBroke(self.name or self.address, f"answered {code} to a list of members")
         return data
 
-    def _send(self, ops: Sequence[PeerRequest]) -> Deferred[Sequence[PeerReply]]:
-        return Deferred.fromCoroutine(self._post(ops))
-
-    async def _post(self, ops: Sequence[PeerRequest]) -> Sequence[PeerReply]:
+    async def _send_batch(self, ops: Sequence[PeerRequest]) -> Sequence[PeerReply]:
         """Send a batch and return its replies.
 
         If the peer refuses the batch, send each half by itself. In the end only the operation
@@ -225,10 +205,10 @@ class RemoteReplica:
         if self._protocol is not None and self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = peer_messages.encode(ops, self._origin())
-        code, data = await self._exchange(b"POST", OPS, body, self._timeout)
+        code, data = await self._link.ask("POST", "/peer/ops", body)
         if code in REFUSALS and len(ops) > 1:
             half = len(ops) // 2
-            return [*await self._post(ops[:half]), *await self._post(ops[half:])]
+            return [*await self._send_batch(ops[:half]), *await self._send_batch(ops[half:])]
         if code in REFUSALS:
             why = f"answered {code} to an operation of {len(body)} bytes"
             return [peer_messages.ErrorReply(PeerRefused.code, why)]
@@ -240,8 +220,7 @@ class RemoteReplica:
         return replies
 
     async def _read_chunk(self, digest: bytes) -> bytes:
-        path = b"/peer/chunks/" + digest.hex().encode()
-        code, data = await self._exchange(b"GET", path, b"", self._timeout)
+        code, data = await self._link.ask("GET", f"/peer/chunks/{digest.hex()}")
         if code == 404:
             raise MissingChunks((digest,))
         if code != 200:
@@ -249,123 +228,9 @@ class RemoteReplica:
         return data
 
     async def _write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> None:
-        path = b"/peer/chunks/" + digest.hex().encode()
-        if upload:
-            path += b"?upload=" + upload.hex().encode()
-        code, _ = await self._exchange(b"PUT", path, data, self._timeout)
+        path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")
+        code, _ = await self._link.ask("PUT", path, data)
         if code == 507:
             raise StorageFull(f"The disk of {self.name} is full.")
         if code != 200:
             raise PeerBroke(self.name, f"answered {code} to a chunk")
-
-    async def _exchange(
-        self, method: bytes, path: bytes, body: bytes, timeout: float
-    ) -> tuple[int, bytes]:
-        """Send one request, and return the status and the body of the answer.
-
-        A signature contains the time and expires soon. If the peer refuses it, it tells its own
-        time, and the request is signed again with that. So a wrong clock costs one more request.
-        """
-        code, told, data = await self._signed(method, path, body, timeout)
-        if code == 401 and told is not None:
-            self._ahead = told - self._wall_clock()
-            code, told, data = await self._signed(method, path, body, timeout)
-        if code == 401:
-            raise PeerBroke(self.name or self.address, OTHER_SECRET)
-        return code, data
-
-    async def _signed(
-        self, method: bytes, path: bytes, body: bytes, timeout: float
-    ) -> tuple[int, float | None, bytes]:
-        """Sign and send one request, and turn every failure into a `PeerFault`.
-
-        Return the status, the peer's time if it refused the signature, and the body.
-        """
-        headers: dict[bytes | str, bytes | str] = {}
-        where = self.address
-        if self._is_secured is not None and self._is_secured():
-            where = self._secured_address
-        elif self._signer.signs:
-            now = self._wall_clock() + self._ahead
-            headers[HEADER] = self._signer.sign(now, method, path, body)
-            if len(body) > ANNOUNCED_FROM:
-                headers[ANNOUNCED] = self._signer.announce(now, method, path, len(body))
-        began = self._clock.seconds()
-        try:
-            return await self._ask(method, where, path, body, headers, timeout)
-        except (ConnectError, ConnectingCancelledError) as error:
-            self._evidence(self.name, False)
-            raise PeerUnreachable(self.name, "refused the connection", sent=False) from error
-        except CancelledError as error:
-            self._given_up(began)
-            raise PeerUnreachable(
-                self.name, "did not answer before the request was cancelled"
-            ) from error
-        except TimeoutError as error:
-            self._evidence(self.name, False)
-            raise PeerUnreachable(self.name, f"said nothing for {timeout:g} s") from error
-        except PeerBroke:
-            raise
-        except SSL.Error as error:
-            # One of the two does not know the other's secret, or this is another node.
-            self._evidence(self.name, False)
-            raise PeerBroke(self.name or self.address, OTHER_SECRET) from error
-        except Exception as error:
-            self._evidence(self.name, False)
-            why = Failure(error).getErrorMessage()
-            raise PeerUnreachable(self.name, f"the request failed ({why})") from error
-
-    def _within(self, timeout: float, asked: Deferred[T]) -> Deferred[T]:
-        """Fail with `TimeoutError` if `asked` takes longer than `timeout` seconds."""
-        # Nearly all requests have the same timeout, so that one timer can serve them.
-        if timeout == self._timeout:
-            if self._patience is None:
-                self._patience = TimeoutQueue(self._clock, timeout)
-            return self._patience.with_timeout(asked, _too_late)
-        return asked.addTimeout(timeout, self._clock, _too_late)
-
-    def _given_up(self, began: float) -> None:
-        """Report a cancelled request as a failure, but only if the peer was silent for long.
-
-        A read is often cancelled because other replicas were faster. That is no fault of the peer.
-        """
-        if self._clock.seconds() - began >= SILENT_S:
-            self._evidence(self.name, False)
-
-    async def _ask(
-        self,
-        method: bytes,
-        where: str,
-        path: bytes,
-        body: bytes,
-        headers: dict[bytes | str, bytes | str],
-        timeout: float,
-    ) -> tuple[int, float | None, bytes]:
-        """Send one request. Return the status, the peer's time (with a 401 only), and the body."""
-        asked = self._http.request(
-            method.decode(),
-            peer_url(where, path.decode()),
-            headers=headers,
-            data=body or None,
-        )
-        response = await self._within(timeout, asked)
-        data = await treq.content(response)
-        self._evidence(self.name, True)
-        told = None
-        if response.code == 401:
-            told = _seconds(response.headers.getRawHeaders(TIME, [b""])[0])
-        return response.code, told, data
-
-
-def _too_late(result: Any = None, seconds: float = 0.0) -> Any:
-    """Raise `TimeoutError`. Without this the HTTP client would report a cancelled request."""
-    raise TimeoutError(seconds, "peer")
-
-
-def _seconds(text: bytes) -> float | None:
-    """Return the number in a header, or None if there is no finite number."""
-    try:
-        told = float(text)
-    except ValueError:
-        return None
-    return told if math.isfinite(told) else None

@@ -7,11 +7,9 @@ from functools import partial
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
 from dynamo.asking.timeout_queue import Timeout, TimeoutQueue
-from tests.support.disk import now
 
 STEPS = st.lists(st.tuples(st.sampled_from(["watch", "cancel", "pass"]), st.integers(0, 9)))
 
@@ -67,25 +65,3 @@ def test_cancelled_timeouts_are_not_kept() -> None:
     for _ in range(1000):
         lateness.start_timeout(lambda: None).cancel()
     assert len(lateness._watched) == 1
-
-
-def test_a_deferred_with_a_timeout_is_cancelled_when_it_takes_too_long() -> None:
-    clock = Clock()
-    lateness = TimeoutQueue(clock, 1.0)
-
-    def too_late() -> str:
-        raise TimeoutError("too late")
-
-    slow: Deferred[str] = Deferred()
-    quick: Deferred[str] = Deferred()
-    given_up: Deferred[str] = Deferred()
-    for asked in (slow, quick, given_up):
-        lateness.with_timeout(asked, too_late)
-    quick.callback("here")
-    given_up.cancel()
-    clock.advance(1.0)
-    assert now(quick) == "here"
-    with pytest.raises(CancelledError):
-        now(given_up)
-    with pytest.raises(TimeoutError):
-        now(slow)

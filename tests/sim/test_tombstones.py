@@ -11,7 +11,6 @@ from twisted.internet.defer import Deferred
 from dynamo.coordinator.requests import RequestOptions, Upload
 from dynamo.core.versions.record import RETRIED_MS
 from dynamo.errors import DynamoError
-from dynamo.replica.remote import OPS
 from dynamo.sim.world.world import World
 from dynamo.storage.records import tombstone_index
 from dynamo.storage.records.stored_rows import decode
@@ -98,27 +97,22 @@ def test_tombstones_stay_until_a_member_that_was_down_is_back() -> None:
 def eavesdrop(world: World, name: str, sent: list[tuple[str, bytes]]) -> None:
     """Copy every batch with merges that a node sends to `sent`, with the name of the receiver."""
     for known in world.node(name).view.peers.by_name.values():
-        replica: Any = known.replica
-        exchange = replica._exchange
+        link = known.replica._link
 
-        def heard(method: bytes, path: bytes, body: bytes, timeout: float, **also: Any) -> Any:
-            to, onwards = also["to"], also["onwards"]
-            if path == OPS and any(
+        def ask(method, path, body=b"", timeout=None, to=known.member.name, onwards=link.ask):
+            if path == "/peer/ops" and any(
                 isinstance(o, peer_messages.Merge) for o in peer_messages.decode_ops(body)
             ):
                 sent.append((to, body))
             return onwards(method, path, body, timeout)
 
-        def bound(*given: Any, to: str = known.member.name, onwards: Any = exchange) -> Any:
-            return heard(*given, to=to, onwards=onwards)
-
-        replica._exchange = bound
+        link.ask = ask
 
 
 def send(world: World, name: str, to: str, body: bytes) -> None:
     """Deliver a batch a second time."""
-    replica: Any = world.node(name).view.replica(to)
-    finish(world, type(replica)._exchange(replica, b"POST", OPS, body, 5.0))
+    link = world.node(name).view.replica(to)._link
+    finish(world, type(link).ask(link, "POST", "/peer/ops", body, 5.0))
 
 
 def reaped(world: World, key: str) -> list[tuple[str, bytes]]:
