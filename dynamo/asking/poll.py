@@ -188,8 +188,7 @@ class Inquiry(Poll[str, T]):
     """A question to the nodes in `names`, in this order, until enough of them have answered.
 
     `ask(name)` sends the question. More nodes than necessary may get it. `needed` is their number.
-    After each `pace` of silence, and
-    for each node that fails, the next one is asked as well.
+    After each `pace` of silence, and for each node that fails, the next one is asked as well.
     """
 
     def __init__(

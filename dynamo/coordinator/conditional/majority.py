@@ -36,10 +36,12 @@ class MajorityInquiry(Inquiry[Any]):
         """The owners in `first` are asked before the others."""
         view, self._quorum, self._known = replication.view, preference.majorities, frozenset(done)
         self._grace, self._since = replication.grace, since
-        costs = {}
+        me, costs = view.name, {}
         for name in preference.all_owners:
             if name not in done:
-                costs[name] = (name not in first, name != view.name, not view.is_healthy(name))
+                # Each node prefers the next one by name, so that its questions share batches.
+                is_away = name != me and not view.is_healthy(name)
+                costs[name] = (name not in first, name != me, is_away, name < me, name)
         names: Sequence[str] = sorted(costs, key=costs.__getitem__)
         Inquiry.__init__(self, ask, names, 0, pace)
         self.outbid: Outbid | None = None

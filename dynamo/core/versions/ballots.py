@@ -6,6 +6,8 @@ same one cannot both get a majority, and ballots need not name their node.
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 import attrs
 
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
@@ -51,7 +53,7 @@ class Promises:
     highest: int = 0
     """The highest ballot that was promised for any key."""
 
-    _by_key: dict[tuple[bytes, bytes], int] = attrs.field(factory=dict)
+    _by_key: OrderedDict[tuple[bytes, bytes], int] = attrs.field(factory=OrderedDict)
     """The ballots by bucket id and key, in the order of their last change."""
 
     def of(self, place: tuple[bytes, bytes]) -> int:
@@ -63,7 +65,7 @@ class Promises:
         self._by_key[place] = max(ballot, self._by_key.pop(place, 0))
         self.highest = max(self.highest, ballot)
         if len(self._by_key) > KEYS_MAX:
-            self.promise_all(self._by_key.pop(next(iter(self._by_key))))
+            self.promise_all(self._by_key.popitem(last=False)[1])
 
     def promise_all(self, ballot: int) -> None:
         """Refuse lower ballots for all keys from now on."""
