@@ -295,15 +295,7 @@ class Coordinator:
             before, found = found, self._latest_of(found)
             if found is not before or self.view.layout is not ring:
                 terms = self.terms(found, options, "write")
-            order = WriteOrder(
-                bucket_id=found.bucket_id,
-                key=raw,
-                draft=received.draft,
-                context=context,
-                terms=terms,
-                attempt=attempt,
-                left=left,
-            )
+            order = WriteOrder(found.bucket_id, raw, received.draft, context, terms, attempt, left)
             if asked is not None:
                 written = await to_the_end(self.conditional.write(asked, received.draft))
             elif _keeps_versions(found, key):
@@ -405,15 +397,8 @@ class Coordinator:
             return await to_the_end(self.conditional.write(asked, None))
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
-        order = WriteOrder(
-            bucket_id=found.bucket_id,
-            key=record_key(key, version_id or NULL).encode(),
-            draft=None,
-            context=context,
-            terms=terms,
-            attempt=attempt,
-            left=left,
-        )
+        raw = record_key(key, version_id or NULL).encode()
+        order = WriteOrder(found.bucket_id, raw, None, context, terms, attempt, left)
         if version_id or not _keeps_versions(found, key):
             return await self._delete(order)
         write = self.bodies.write_id(attempt)

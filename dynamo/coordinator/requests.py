@@ -360,7 +360,7 @@ def _count(asked: Count | None, bucket: Count | None, default: Count, n: int) ->
     return majority(n) if chosen == "quorum" else min(chosen, n)
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen
 class WriteOrder:
     """A write or delete by a client, as `WriteCoordinator` carries it out."""
 

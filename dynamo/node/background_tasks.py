@@ -81,18 +81,7 @@ class BackgroundTasks:
             reactor, self.admission, lambda: crowded(records.committer, view, filled)
         )
         context = RepairContext(view, parts.tree_responder, parts.grace)
-        take_over = partial(ProposalTakeOver, view, parts.acceptor, merkle_index.copies_of, reactor)
-        self._spreading_votes = take_over()
-        puller = PartitionPuller(context, parts.refilling, reactor, take_over())
-        self.disk_recovery = DiskRecovery(puller, parts.node_state)
-        puller = PartitionPuller(context, RecoveryProgress(view.name), reactor, take_over(), True)
-        self.transfer = OwnershipTransfer(
-            puller,
-            HintTransfer(context, reactor),
-            parts.ring_changes,
-            parts.read_dependencies.missing_from_leavers,
-        )
-        self.cleanup = Cleanup(context, actor, reactor)
+        self._build_moves(parts, context)
         interval = parts.config.repair.interval
         self.anti_entropy = AntiEntropy(context, interval, reactor.seconds, rng)
         self._look_s = min(LOOK_S, interval / 4)
@@ -124,6 +113,22 @@ class BackgroundTasks:
             lambda: parts.node_state.start_actor_epoch(random_epoch(dice), refill=True),
         )
         self._lifecycle = _build_lifecycle(parts, coordinator)
+
+    def _build_moves(self, parts: NodeParts, context: RepairContext) -> None:
+        """Build the tasks that bring partitions to their owners, and take them from others."""
+        view, reactor, copies_of = parts.view, parts.reactor, parts.merkle_index.copies_of
+        take_over = partial(ProposalTakeOver, view, parts.acceptor, copies_of, reactor)
+        self._spreading_votes = take_over()
+        puller = PartitionPuller(context, parts.refilling, reactor, take_over())
+        self.disk_recovery = DiskRecovery(puller, parts.node_state)
+        puller = PartitionPuller(context, RecoveryProgress(view.name), reactor, take_over(), True)
+        self.transfer = OwnershipTransfer(
+            puller,
+            HintTransfer(context, reactor),
+            parts.ring_changes,
+            parts.read_dependencies.missing_from_leavers,
+        )
+        self.cleanup = Cleanup(context, parts.actor, reactor)
 
     def start(self) -> None:
         """Add all tasks to the runner, and wake them when members or the layout change."""
