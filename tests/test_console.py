@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.console_scripts import join_scripts
+
 CONSOLE = Path(__file__).parents[1] / "dynamo" / "console"
 MODULES = sorted(CONSOLE.glob("*.js"))
 LINES_MAX = 300
@@ -25,21 +27,39 @@ def test_a_module_is_short_and_keeps_to_the_content_security_policy(path: Path) 
         assert (CONSOLE / name).is_file()
 
 
-def test_the_document_names_all_modules_of_the_first_page() -> None:
-    """The browser then loads them at once. Otherwise it finds them one after the other."""
-    document = (CONSOLE / "index.html").read_text(encoding="utf-8")
-    named = re.findall(r'(?:src|href)="console/([^"]+\.js)"', document)
-    assert sorted(named) == sorted(imported_by("app.js", "cluster_page.js"))
+def test_a_page_comes_without_the_modules_that_the_first_page_has_brought() -> None:
+    joined = join_scripts(
+        {
+            "app.js": 'import {a as b} from "./a.js";\nconst open = () => import("./page.js");',
+            "a.js": "export const a = 'first';",
+            "b.js": "const x = 'later';export{x as b};",
+            "page.js": 'import {a} from "./a.js";\nimport {b} from "./b.js";\nexport class C {}',
+        }
+    )
+    assert {name: re.findall("first|later", text) for name, text in joined.items()} == {
+        "app.js": ["first"],
+        "page.js": ["later"],
+    }
 
 
-def imported_by(*names: str) -> set[str]:
-    """Return modules with all that they import, directly or not."""
-    found: set[str] = set()
-    waiting = list(names)
-    while waiting:
-        name = waiting.pop()
-        if name not in found:
-            found.add(name)
-            text = (CONSOLE / name).read_text(encoding="utf-8")
-            waiting += [other.removeprefix("./") for other in re.findall(r'from "([^"]+)"', text)]
-    return found
+@pytest.mark.parametrize(
+    ("text", "mistake"),
+    [
+        ('import {a} from "./app.js";', "circle: app.js > a.js > app.js"),
+        ('import {a} from "./gone.js";', "a.js > gone.js"),
+        ("export let a = 1;", "a.js has a form of import or export that is not known"),
+        ('import a from "./b.js";', "a.js has a form of import or export that is not known"),
+    ],
+)
+def test_a_module_that_would_not_work_when_joined_is_refused(text: str, mistake: str) -> None:
+    with pytest.raises(ValueError, match=mistake):
+        join_scripts({"app.js": 'import {a} from "./a.js";', "a.js": text})
+
+
+def test_each_imported_name_is_exported() -> None:
+    """A browser checks this for modules, but not for the functions that they are joined into."""
+    for path in MODULES:
+        for names, other in re.findall(r'import \{(.*)\} from "\./(\w+\.js)"', path.read_text()):
+            for name in (each.split()[0] for each in names.split(",")):
+                exported = rf"^export [a-z* ]+ {name}\b"
+                assert re.search(exported, (CONSOLE / other).read_text(), re.M), (path.name, name)

@@ -4,13 +4,13 @@ GET /                   the console for browsers, and a list of links for other 
 GET /console/{file}     the files of the console
 
 The pages are the plain files of `dynamo/console`. They use the documented `/v1` API and nothing
-else. Browsers get them compressed, which makes them less than half as large.
+else. Browsers get the scripts joined (`dynamo.api.console_scripts`), and all files compressed.
 """
 
 from __future__ import annotations
 
 import gzip
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import cache
 from importlib import resources
 from importlib.resources.abc import Traversable
@@ -18,6 +18,7 @@ from importlib.resources.abc import Traversable
 import attrs
 from blake3 import blake3
 
+from dynamo.api.console_scripts import join_scripts
 from dynamo.api.server.conditional import evaluate
 from dynamo.api.server.errors import Answer, NoSuchRoute, NotForS3, json_answer
 from dynamo.api.server.request import Request
@@ -51,7 +52,7 @@ POLICY = (
 
 @attrs.define(eq=False)
 class ConsoleApi:
-    """The routes `/` and `/console/`. All files of the console are held in memory."""
+    """The routes `/` and `/console/`."""
 
     name: str
     """The node's name."""
@@ -59,10 +60,8 @@ class ConsoleApi:
     cluster: str
     """The cluster's name."""
 
-    _files: dict[str, Answer] = attrs.field(init=False)
-
     def __attrs_post_init__(self) -> None:
-        self._files = load_files()
+        read_files()  # An upgrade may replace the files while this node still runs.
 
     app = ApiRoutes()
 
@@ -79,14 +78,14 @@ class ConsoleApi:
 
     @app.route("/console/<rest:file>", methods=["GET"])
     def file(self, request: Request, file: str) -> Answer:
-        if file not in self._files:
+        if file not in load_files():
             raise NoSuchRoute(f"The console has no file {file!r}.")
         return self._unless_known(request, file)
 
     def _unless_known(self, request: Request, file: str) -> Answer:
         """Return a file, or status 304 if the browser has it already."""
         is_packed = "gzip" in (request.header(b"accept-encoding") or "")
-        answer = _packed(file) if is_packed else self._files[file]
+        answer = _packed(file) if is_packed else load_files()[file]
         etag = dict(answer.headers)[b"ETag"].decode()
         if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) == "serve":
             return answer
@@ -94,34 +93,40 @@ class ConsoleApi:
 
 
 @cache
-def load_files() -> dict[str, Answer]:
-    """Return the responses for all files of the console by path.
-
-    All nodes of a process share them.
-    """
+def read_files() -> Mapping[str, bytes]:
+    """Return the content of all files of the console by path. All nodes of a process share it."""
     return dict(_read(resources.files("dynamo") / "console", ""))
 
 
-def _read(folder: Traversable, prefix: str) -> Iterable[tuple[str, Answer]]:
-    """Yield the path and the response of each file in a folder and the folders below it."""
+@cache
+def load_files() -> dict[str, Answer]:
+    """Return the responses for all files of the console by path."""
+    files = dict(read_files())
+    scripts = {name: content.decode() for name, content in files.items() if name.endswith(".js")}
+    files |= {name: text.encode() for name, text in join_scripts(scripts).items()}
+    return {name: _answer(name, content) for name, content in files.items()}
+
+
+def _read(folder: Traversable, prefix: str) -> Iterable[tuple[str, bytes]]:
+    """Yield the path and the content of each file in a folder and the folders below it."""
     for entry in folder.iterdir():
         if entry.is_dir():
             yield from _read(entry, f"{prefix}{entry.name}/")
-        elif (kind := TYPES.get(entry.name.rpartition(".")[2])) is not None:
-            content = entry.read_bytes()
-            headers = [
-                (b"Content-Type", kind),
-                (b"ETag", b'"%s"' % blake3(content).hexdigest(16).encode()),
-                (b"Cache-Control", b"no-cache"),
-                (b"X-Content-Type-Options", b"nosniff"),
-                (b"Vary", b"Accept, Accept-Encoding"),
-            ]
-            if entry.name.endswith(DOCUMENTS):
-                headers += [
-                    (b"Content-Security-Policy", POLICY),
-                    (b"Referrer-Policy", b"no-referrer"),
-                ]
-            yield prefix + entry.name, Answer(200, headers, content)
+        elif entry.name.rpartition(".")[2] in TYPES:
+            yield prefix + entry.name, entry.read_bytes()
+
+
+def _answer(name: str, content: bytes) -> Answer:
+    headers = [
+        (b"Content-Type", TYPES[name.rpartition(".")[2]]),
+        (b"ETag", b'"%s"' % blake3(content).hexdigest(16).encode()),
+        (b"Cache-Control", b"no-cache"),
+        (b"X-Content-Type-Options", b"nosniff"),
+        (b"Vary", b"Accept, Accept-Encoding"),
+    ]
+    if name.endswith(DOCUMENTS):
+        headers += [(b"Content-Security-Policy", POLICY), (b"Referrer-Policy", b"no-referrer")]
+    return Answer(200, headers, content)
 
 
 @cache

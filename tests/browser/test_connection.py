@@ -168,3 +168,22 @@ def memory(page: Page) -> tuple[int, int]:
         page.call("HeapProfiler.collectGarbage")
     nodes = page.call("Memory.getDOMCounters")["nodes"]
     return int(page.call("Runtime.getHeapUsage")["usedSize"]), int(nodes)
+
+
+def test_the_first_page_needs_few_files_and_says_that_it_loads(show: Open) -> None:
+    page = show(MadeUpCluster(5))
+    page.wait("document.querySelector('.ring .place')")
+    assert len({url for url in page.requested if "/console/" in url}) <= 4
+    page.call("Emulation.setScriptExecutionDisabled", value=True)
+    page.go(page.js("location.origin") + "/?again")
+    assert "Loading the console…" in page.text()
+
+
+def test_a_page_that_does_not_arrive_says_so(show: Open) -> None:
+    page = show(MadeUpCluster(3))
+    page.call("Network.setBlockedURLs", urls=["*/files_page.js"])
+    page.click("nav a[href='#/files']")
+    page.wait_for_text("The node did not send this page.")
+    page.call("Network.setBlockedURLs", urls=[])
+    page.click_button("Load it again")
+    page.wait_for_text("photos")

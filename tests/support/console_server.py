@@ -12,15 +12,12 @@ import json
 import queue
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-import dynamo
-from dynamo.api.console_api import POLICY, TYPES
+from dynamo.api.console_api import load_files, read_files
 from tests.support.made_up_cluster import MadeUpCluster
 
-CONSOLE = Path(dynamo.__file__).parent / "console"
 JSON = "application/json"
 BUCKETS = {
     "photos": ["harbour at dusk.jpg", "harbour.jpg", "notes.md", "2026/regatta.mp4"],
@@ -162,12 +159,15 @@ class Handler(BaseHTTPRequestHandler):
         return None
 
     def _file(self, name: str) -> None:
-        path, kind = CONSOLE / name, TYPES.get(name.rpartition(".")[2])
-        if kind is None or not path.is_file():
+        if name == "index.html":  # A reload shows what somebody has changed in the files.
+            read_files.cache_clear()
+            load_files.cache_clear()
+        found = load_files().get(name)
+        if found is None:
             self._answer(404, {"detail": f"There is no file {name}."})
             return
-        policy = {"Content-Security-Policy": POLICY.decode(), "Cache-Control": "no-cache"}
-        self._answer(200, path.read_bytes(), kind.decode(), policy)
+        headers = {name.decode(): value.decode() for name, value in found.headers}
+        self._answer(200, found.body, headers.pop("Content-Type"), headers)
 
     def _answer(
         self, status: int, told: Any, kind: str = JSON, headers: dict[str, str] | None = None
