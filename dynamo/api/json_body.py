@@ -29,14 +29,14 @@ _PLAIN_CHOICES: dict[type, list[str]] = {
 }
 
 
-async def read_json(request: Request, kind: type[T]) -> T:
+async def read_json(request: Request, kind: type[T], bytes_max: int = BODY_BYTES_MAX) -> T:
     """Decode the JSON body as a struct of type `kind`. An empty body has all defaults.
 
     Query parameters are refused. If they were ignored, `?cancel=true` would make a node leave.
     """
     read_query(request, NO_PARAMETERS)
     refuse_unheeded(request.head.fields)
-    data = await read_small(request, BODY_BYTES_MAX)
+    data = await read_small(request, bytes_max)
     request.access.confirm()
     if data:
         require_json(request.head.fields)

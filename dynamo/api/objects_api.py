@@ -39,6 +39,7 @@ from dynamo.api.parameters import (
     read_options,
     read_query,
 )
+from dynamo.api.server.access import stored_rights
 from dynamo.api.server.errors import Answer, NoSuchVersion, answer_error, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
@@ -48,7 +49,7 @@ from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ListEntry, WriteResult
 from dynamo.core.versions.actors import node_of, short_names
 from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.file_versions import versioning_of
+from dynamo.core.versions.file_versions import is_delete_marker, is_id, versioning_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
 from dynamo.core.versions.record import Context, Version
@@ -227,6 +228,8 @@ class ObjectsApi:
         self, request: Request, name: str, path: str, given: Mapping[str, str]
     ) -> Answer | None:
         wanted = given.get("version")
+        if wanted is not None and is_id(wanted):
+            return await self._answer_old(request, name, path, given)
         found = await self._coordinator.get(name, path, options=read_options(given))
         headers = found_headers(self._coordinator, found)
         live = found.record.siblings()
@@ -242,6 +245,21 @@ class ObjectsApi:
             version = live[0]
         request.access.require_stored(name, path, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
+        kind = version.content_type or UNTYPED
+        return await serve_version(request, self._coordinator, found, version, kind, headers)
+
+    async def _answer_old(
+        self, request: Request, name: str, path: str, given: Mapping[str, str]
+    ) -> Answer | None:
+        """Answer with a version that versioning has kept."""
+        wanted, options = given["version"], read_options(given)
+        found = await self._coordinator.get(name, path, options=options, version_id=wanted)
+        version = next(iter(found.record.siblings()), None)
+        rights = None if version is None else stored_rights(version)
+        request.access.require("GetObjectVersion", name, path, rights)
+        if version is None or is_delete_marker(version):
+            raise NoSuchVersion(f"The file has no version {wanted!r} with a content.")
+        headers = [(b"X-Dynamo-Version", header_value(wanted))]
         kind = version.content_type or UNTYPED
         return await serve_version(request, self._coordinator, found, version, kind, headers)
 

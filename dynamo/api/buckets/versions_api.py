@@ -1,0 +1,113 @@
+"""Old versions of files, in buckets with versioning.
+
+GET /v1/buckets/{bucket}/versions/{key}   the versions of a file, the newest first
+GET /v1/buckets/{bucket}/deleted          the deleted files and folders in one folder
+
+Both need the right that S3 asks for a listing of versions.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from dynamo.api.object_response import timestamp
+from dynamo.api.parameters import read_count, read_query
+from dynamo.api.server.errors import Answer, json_answer
+from dynamo.api.server.request import Request
+from dynamo.api.server.site import ApiRoutes
+from dynamo.coordinator.coordinator import STRICT, Coordinator
+from dynamo.coordinator.versioning.restoring import PAGE, written_ms
+from dynamo.core.versions.bucket import BucketProperties
+from dynamo.core.versions.file_versions import FileVersion, is_id, versioning_of
+from dynamo.core.versions.names import check_bucket, check_key, decode_path
+from dynamo.errors import BadRequest, NoSuchFile
+
+_STATES = {"": "off", "Enabled": "on", "Suspended": "paused"}
+
+
+@attrs.define(eq=False)
+class VersionsApi:
+    """The routes that list versions."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
+    async def versions(self, request: Request, bucket: str, key: str) -> Answer:
+        name, path = bucket_name(bucket), check_key(decode_path(key.encode()))
+        given = read_query(request, frozenset(("start_after", "limit")))
+        after = given.get("start_after", "")
+        if after and not is_id(after):
+            raise BadRequest("bad_parameter", "start_after must be the id of a version.")
+        found = await self.coordinator.find_bucket(name)
+        limit = min(read_count("limit", given.get("limit", str(PAGE)), 10**9), PAGE)
+        page = await self.coordinator.list_versions(
+            name,
+            prefix=path,
+            delimiter="",
+            start_after=(path if after else "", after),
+            limit=limit + 1,
+            options=STRICT,
+        )
+        own = [each for each in page.versions if each.key == path]
+        if not own and not after:
+            raise NoSuchFile(name, path)
+        content = {
+            "versioning": versioning_word(found.properties),
+            "versions": [_version_json(each) for each in own[:limit]],
+            "next": own[limit - 1].id if len(own) > limit else None,
+        }
+        return json_answer(content)
+
+    @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
+    async def deleted(self, request: Request, bucket: str) -> Answer:
+        name, given = bucket_name(bucket), read_query(request, frozenset(("prefix", "start_after")))
+        prefix, after = given.get("prefix", ""), given.get("start_after", "")
+        found = await self.coordinator.find_bucket(name)
+        state = versioning_word(found.properties)
+        if state == "off":
+            return json_answer({"versioning": state, "objects": [], "prefixes": [], "next": None})
+        asked: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
+        page = await self.coordinator.list_versions(
+            name, start_after=(after, ""), limit=PAGE, **asked
+        )
+        gone = list(page.prefixes)
+        if gone:
+            # Each file or folder that exists has a version, so this page reaches at least as far.
+            live = await self.coordinator.list(name, start_after=after, limit=PAGE, **asked)
+            gone = sorted(set(gone) - set(live.prefixes))
+        last = "" if page.next is None else page.next[0]
+        # If rules have removed all content of a file, only its delete marker is left.
+        kept = {last} | {each.key for each in page.versions if not each.is_delete_marker}
+        objects = [
+            {"key": each.key, "deleted": timestamp(written_ms(each))}
+            for each in page.versions
+            if each.is_latest and each.is_delete_marker and each.key in kept
+        ]
+        content = {"versioning": state, "objects": objects, "prefixes": gone, "next": last or None}
+        return json_answer(content)
+
+
+def bucket_name(encoded: str) -> str:
+    """Return the name of the bucket in a path."""
+    return check_bucket(decode_path(encoded.encode()))
+
+
+def versioning_word(properties: BucketProperties) -> str:
+    """Return the state of a bucket's versioning: "off", "on" or "paused"."""
+    return _STATES[versioning_of(properties)]
+
+
+def _version_json(found: FileVersion) -> dict[str, Any]:
+    has_content = found.version.is_readable and not found.is_delete_marker
+    return {
+        "id": found.id,
+        "modified": timestamp(written_ms(found)),
+        "latest": found.is_latest,
+        "deleted": found.is_delete_marker,
+        "size": found.version.size if has_content else None,
+        "etag": found.version.etag if has_content else None,
+    }
