@@ -3,16 +3,23 @@
 /** Codes of refusals after which the visitor has to log in again. */
 export const LOGGED_OUT = new Set(["no_credentials", "unknown_key", "key_expired", "wrong_secret", "wrong_token"]);
 
-let authorization = {};
+/** The routes that the admin token does not open. */
+const OF_FILES = /^v1\/(links|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore))/;
+
+let credentials = {};
 let refused = () => {};
 
-/** Send this credential with each request from now on, or none if it is null. */
-export function authorize(credential) {
-  authorization = credential ? {Authorization: `Bearer ${credential}`} : {};
+/** Use an access `key`, the admin `token`, both or none from now on. */
+export function authorize(given) {
+  credentials = given;
 }
 
-/** Return these headers together with the visitor's credential. */
-export const authorized = headers => ({...headers, ...authorization});
+/** Return these headers together with the visitor's credential for a path. */
+export function authorized(path, headers) {
+  const {key, token} = credentials;
+  const credential = OF_FILES.test(path) ? key || token : token || key;
+  return credential ? {Authorization: `Bearer ${credential}`, ...headers} : {...headers};
+}
 
 /** Call `listener` with the error if a node does not accept the visitor's credential any more. */
 export function onRefusal(listener) {
@@ -56,7 +63,7 @@ function segment(name) {
 /** Send a request and return the response, also if it is an error. Throw if there is none. */
 export async function ask(method, path, {body, headers, signal} = {}) {
   try {
-    return await fetch(path, {method, body, headers: authorized(headers), signal});
+    return await fetch(path, {method, body, headers: authorized(path, headers), signal});
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "no_answer", "The node does not answer.");

@@ -2,9 +2,10 @@
 //
 // Addresses are fragments, such as #/files/photos/harbour/, so a node serves one document for all.
 // Each page is a module with `show(path)`, which returns the page for the parts of the address. It
-// may also have `enter(path)` and `leave()`, called when the page is opened and closed. A page is
-// loaded when it is opened for the first time.
+// may also have `enter(path)` and `leave()`, called when the page is opened and closed. A page other
+// than the first is loaded when it is opened for the first time.
 import {html, nothing, render} from "./vendor/lit-html.js";
+import * as clusterPage from "./cluster_page.js";
 import {cluster, connect, onChange} from "./cluster_state.js";
 import {demoBar} from "./demo_bar.js";
 import {drawWith, redraw} from "./drawing.js";
@@ -16,9 +17,9 @@ import {isPublic, visitor} from "./visitor.js";
 export {redraw};
 
 const PAGES = {
-  "": () => import("./cluster_page.js"),
   node: () => import("./node_page.js"),
   files: () => import("./files_page.js"),
+  settings: () => import("./settings_page.js"),
   keys: () => import("./keys_page.js"),
   activity: () => import("./activity_page.js"),
   where: () => import("./where_page.js"),
@@ -32,11 +33,13 @@ const MENU = {
   nobody: [],
 };
 /** Pages about files. Those who may not see the cluster may still see these. */
-const OF_FILES = ["files", "where"];
+const OF_FILES = ["files", "settings", "where"];
 /** The entry of the menu that leads to pages without an own one. */
-const ABOVE = {node: "", where: "files"};
+const ABOVE = {node: "", where: "files", settings: "files"};
 
-const loaded = {};
+const loaded = {"": clusterPage};
+/** The page that could not be loaded, or null. */
+let missing = null;
 let open = null;
 
 /** Return the parts of the address, decoded. The first names the page. */
@@ -57,7 +60,7 @@ async function load(name) {
   try {
     loaded[name] = await PAGES[name]();
   } catch {
-    delete loaded[name]; // The node may answer when somebody opens the page again.
+    missing = name;
   }
   redraw();
 }
@@ -72,6 +75,7 @@ function pageToShow() {
 }
 
 function draw() {
+  if (session.client || session.silence) document.querySelector("#loading")?.remove();
   if (!session.client) return drawStart();
   const [name, path] = pageToShow();
   if (!(name in loaded)) load(name);
@@ -82,8 +86,13 @@ function draw() {
     page.enter?.(path);
   }
   document.title = `${cluster.name ?? "dynamo"}: ${page?.title ?? ""}`;
-  render(html`${header(name)}${lostNode()}<main id="main">${page?.show(path) ?? html`<p class="late dim">Opening the page…</p>`}</main>${demoBar()}`, document.body);
+  render(html`${header(name)}${demoBar()}${lostNode()}<main id="main">${page?.show(path) ?? waitFor(name)}</main>`, document.body);
 }
+
+/** Return what stands in for a page that is not here. A browser does not ask twice for a module. */
+const waitFor = name => (name === missing
+  ? html`<p class="notice bad" role="alert">The node did not send this page. <button @click=${() => location.reload()}>Load it again</button></p>`
+  : html`<p class="empty late dim" role="status">Loading the page…</p>`);
 
 /** Say why there is no page yet: the node has not said who may see what. */
 function drawStart() {
@@ -95,7 +104,7 @@ function drawStart() {
 const icon = html`<svg viewBox="0 0 32 32" width="22" height="22" aria-hidden="true"><circle cx="16" cy="16" r="11"></circle></svg>`;
 
 function header(here) {
-  const pages = MENU[session.client];
+  const pages = MENU[session.hasToken ? "admin" : session.client];
   const link = ([name, text]) =>
     html`<a href=${`#/${name}`} aria-current=${name === here ? "page" : name === ABOVE[here] ? "true" : "false"}>${text}</a>`;
   return html`<header>

@@ -2,11 +2,11 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {redraw} from "./drawing.js";
-import {changeBucket, deleteBucket, makeBucket, showPrograms} from "./bucket_dialogs.js";
+import {deleteBucket, makeBucket, showPrograms} from "./bucket_dialogs.js";
 import {showRights} from "./bucket_rights.js";
 import {linkTo, readable} from "./file_names.js";
-import {count, day, size} from "./format.js";
-import {owns, readRights, session} from "./session.js";
+import {count, day, files, size} from "./format.js";
+import {mayMakeBuckets, owns, readRights, session} from "./session.js";
 
 /** Buckets that are shown at once. With more, a field finds one. */
 const SHOWN = 100;
@@ -31,7 +31,7 @@ export const bucketNamed = name => buckets.list?.find(bucket => bucket.name === 
 
 /** Return a button that makes a bucket, if the visitor may do that. */
 export function newBucketButton(text, kind) {
-  if (session.client === "nobody" || (session.client === "key" && !session.key.create_buckets)) return nothing;
+  if (!mayMakeBuckets()) return nothing;
   return html`<button class=${kind} @click=${() => makeBucket(loadBuckets)}>${text}</button>`;
 }
 
@@ -90,16 +90,15 @@ export function bucketCard(name) {
   const bucket = bucketNamed(name);
   if (!bucket) return nothing;
   const {objects, versions, bytes, exact, n, conflicts} = bucket;
-  const files = objects === 1 ? "1 file" : `${count(objects)} files`;
   const hasKeys = session.client !== "everybody";
   return html`<section class="card bucket" aria-labelledby="bucket">
     <h2 id="bucket"><bdi>${readable(name)}</bdi></h2>
-    ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files}, ${size(bytes)}${versions > objects ? " with old versions" : ""}</p>`}
+    ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files(objects)}, ${size(bytes)}${versions > objects ? " with old versions" : ""}</p>`}
     <p class="dim">${n ? `${n === 1 ? "One copy" : `${n} copies`} of each file. ` : ""}
       ${conflicts === "latest" ? "If two clients write a file at once, the newest version stays."
         : "If two clients write a file at once, both versions stay until somebody chooses."}</p>
     <div class="links">
-      ${owns(name) ? html`<button class="quiet" @click=${() => changeBucket(bucket, loadBuckets)}>Settings</button>` : nothing}
+      ${owns(name) ? html`<a class="button quiet" href="#/settings/${encodeURIComponent(name)}">Settings</a>` : nothing}
       ${owns(name) && hasKeys ? html`<button class="quiet" @click=${() => showRights(name)}>Who may use it</button>` : nothing}
       <button class="quiet" @click=${() => showPrograms(name)}>Use it from programs</button>
       ${owns(name) ? html`<button class="quiet" @click=${() => deleteBucket(bucket, loadBuckets)}>Delete bucket</button>` : nothing}

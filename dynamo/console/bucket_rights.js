@@ -40,7 +40,7 @@ export function showRights(bucket) {
   });
   attempt(async () => {
     // Only the admin sees the names of all keys.
-    const keys = session.client === "admin" ? (await get("v1/keys")).keys : [session.key];
+    const keys = session.hasToken ? (await get("v1/keys")).keys : [session.key];
     state.names = new Map(keys.map(({id, name}) => [id, name]));
   });
 }

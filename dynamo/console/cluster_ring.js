@@ -27,7 +27,7 @@ export function clusterRing() {
       ${pointed.slot !== null && ring ? frame(ring) : nothing}
       ${many ? innerTicks(pointed) : innerNodes(pointNode)}
     </svg>
-    <p class="explain">${explain(many)}</p>
+    <p class="explain">${ring ? explain(many) : "Loading the ring…"}</p>
     ${ringTable()}
   </section>`;
 }

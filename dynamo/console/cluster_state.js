@@ -30,6 +30,8 @@ export const cluster = {
   traffic: null,
   /** What happened, the latest first. */
   happened: [],
+  /** Whether the node has been asked for what happened before the page was opened. */
+  hasPast: false,
   /** The traffic of the last seconds, the latest last. */
   history: [],
   /** Nodes that came back a moment ago, with the number of writes that each other node kept. */
@@ -245,5 +247,6 @@ async function readRing() {
 async function readPast() {
   const told = await get("v1/events?past=200").catch(() => null);
   if (told?.events) addHappened(told.events);
+  cluster.hasPast = true;
   changed();
 }

@@ -33,7 +33,7 @@ function load({per_second: rate, failed: lost}) {
 const button = (verb, node, text) => html`<button class="main" @click=${() => act(verb, {name: node.name})}>${text}</button>`;
 
 const choice = (verb, label, nodes) => (nodes.length
-  ? menu(label, nodes.map(node => html`<button @click=${() => act(verb, {name: node.name})}>${node.name}</button>`), "up")
+  ? menu(label, nodes.map(node => html`<button @click=${() => act(verb, {name: node.name})}>${node.name}</button>`))
   : nothing);
 
 async function act(verb, told) {

@@ -64,7 +64,7 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
   draw();
   state.fields = Object.fromEntries(new FormData(dialog.firstElementChild));
   open();
-  return {draw, close: () => dialog.close()};
+  return {draw, close: () => dialog.close(), isOpen: () => dialog.open};
 }
 
 /** If what had the focus is gone after the next drawing, give it to the page's heading. */

@@ -5,7 +5,8 @@ import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {opennessOf} from "./bucket_list.js";
 import {copies, followCopies} from "./file_copies.js";
-import {listing} from "./file_listing.js";
+import {fileHistory, readHistory, wasDeleted} from "./file_history.js";
+import {listing, load} from "./file_listing.js";
 import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
 import {askToDelete} from "./file_table.js";
@@ -33,7 +34,7 @@ export function openFile(bucket, key) {
   if (bucket === opened.bucket && key === opened.key) return;
   opened.stop?.abort();
   Object.assign(opened, {bucket, key, file: null, versions: null, error: null});
-  if (key === null) return;
+  if (key === null) return void readHistory(bucket, null);
   readFile();
   // On a narrow screen the file takes the place of the list.
   keepFocus(() => document.querySelector("#file"));
@@ -47,6 +48,7 @@ export async function readFile() {
   try {
     const path = pathOf(bucket, key);
     followCopies(bucket, key, signal, readFile);
+    readHistory(bucket, key);
     const response = await ask("HEAD", path, {signal});
     const context = response.headers.get("X-Dynamo-Context");
     let [file, versions] = [null, null];
@@ -68,7 +70,7 @@ export async function readFile() {
     }
   } catch (error) {
     if (signal.aborted) return;
-    opened.error = error;
+    Object.assign(opened, error.status === 404 ? {error, file: null, versions: null} : {error});
     redraw();
   }
 }
@@ -76,7 +78,9 @@ export async function readFile() {
 async function readVersion(bucket, key, version, signal) {
   const path = `${pathOf(bucket, key)}?version=${encodeURIComponent(version.id)}`;
   const link = await linkFor(bucket, key, path, version.id);
-  return {...version, ...describe(key, path, link, await ask("HEAD", path, {signal}))};
+  const response = await ask("HEAD", path, {signal});
+  if (!response.ok) await get(path, {signal}); // Only the answer to a GET says why.
+  return {...version, ...describe(key, path, link, response)};
 }
 
 /** Return what the headers of a response say about a file. The browser itself can load `link`. */
@@ -107,11 +111,13 @@ export function fileDetails() {
       <h2 id="file" class="wrap" tabindex="-1"><bdi>${shortName(key, listing.folder)}</bdi></h2>
       <a class="button quiet close" href=${folder} aria-label="Close the file" @click=${close}>✕</a>
     </div>
-    ${error ? html`<p class="notice bad" role="alert">${error.message}
+    ${error?.status === 404 && wasDeleted() ? html`<p class="notice">This file is deleted. Its old versions are below.</p>`
+      : error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${readFile}>Try again</button></p>` : nothing}
     ${!file && !versions && !error ? html`<p class="dim">Reading…</p>` : nothing}
     ${versions ? versionChoice(opened, readFile) : nothing}
     ${file ? one(file) : nothing}
+    ${fileHistory(version => readVersion(bucket, key, version), () => Promise.all([readFile(), load()]))}
     ${error ? nothing : copies()}
     ${file ? properties(file) : nothing}
   </section>`;

@@ -2,10 +2,13 @@
 import {get, pathOf} from "./api.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
+import {session} from "./session.js";
 
 /** Rows of a page. More would make the page slow, and nobody reads them. */
 const PAGE_ROWS = 200;
 const REFRESH_MS = 2000;
+/** Requests that look for deleted files, each among 1,000 versions. */
+const LOOKS_MAX = 5;
 
 /** The open folder. A bucket of "" means that none is open. */
 export const listing = {
@@ -21,6 +24,13 @@ export const listing = {
   next: null,
   error: null,
   loading: false,
+  /** The bucket's versioning: "off", "on" or "paused". Null if it is not known. */
+  versioning: null,
+  /** Rows of deleted folders and files that have old versions, and whether there may be more. */
+  deleted: [],
+  hasMoreDeleted: false,
+  /** What the last restore in this folder has done, as `{text, isBad}`, or null. */
+  news: null,
   /** Names of the selected rows. */
   selected: new Set(),
 };
@@ -31,7 +41,8 @@ let refreshAt = 0;
 /** List a folder from its beginning, unless it is open already. */
 export function openFolder(bucket, folder) {
   if (bucket === listing.bucket && folder === listing.folder) return;
-  Object.assign(listing, {bucket, folder, begin: "", starts: [""], rows: null, next: null, error: null});
+  if (bucket !== listing.bucket) listing.versioning = null;
+  Object.assign(listing, {bucket, folder, begin: "", starts: [""], rows: null, next: null, error: null, deleted: [], news: null});
   listing.selected.clear();
   request?.abort();
   // A link of the list may have led here. It is gone now, so the first row of the new list takes over.
@@ -80,6 +91,7 @@ export async function load() {
   redraw();
   const {bucket, folder, begin, starts} = listing;
   const asked = {prefix: folder + begin, delimiter: "/", start_after: starts.at(-1), limit: PAGE_ROWS};
+  loadDeleted(bucket, asked.prefix, mine.signal);
   try {
     const told = await get(`${pathOf(bucket)}/objects?${new URLSearchParams(asked)}`, mine);
     const folders = told.prefixes.map(name => ({name, isFolder: true}));
@@ -92,6 +104,25 @@ export async function load() {
     listing.error = error;
   }
   listing.loading = false;
+  redraw();
+}
+
+async function loadDeleted(bucket, prefix, signal) {
+  if (session.client === "nobody") return;
+  const [folders, files] = [[], []];
+  let told = {next: ""};
+  try {
+    for (let looks = 0; looks < LOOKS_MAX && told.next !== null; looks += 1) {
+      told = await get(`${pathOf(bucket)}/deleted?${new URLSearchParams({prefix, start_after: told.next})}`, {signal});
+      folders.push(...told.prefixes.map(name => ({name, isFolder: true})));
+      files.push(...told.objects.map(file => ({...file, name: file.key})));
+    }
+  } catch {
+    return; // The visitor may lack the right to list versions, and a node of an earlier release has no such route.
+  }
+  if (signal.aborted) return;
+  files.sort((a, b) => Date.parse(b.deleted) - Date.parse(a.deleted));
+  Object.assign(listing, {versioning: told.versioning, deleted: [...folders, ...files], hasMoreDeleted: told.next !== null});
   redraw();
 }
 

@@ -1,5 +1,6 @@
 // The list of the open folder, one page at a time.
 import {html, nothing, svg} from "./vendor/lit-html.js";
+import {deletedFiles, restoreButton} from "./deleted_files.js";
 import {redraw} from "./drawing.js";
 import {openDialog} from "./dialog.js";
 import {find, listing, load, nextPage, previousPage, select, selectAll} from "./file_listing.js";
@@ -30,7 +31,8 @@ const isMine = row => may("write", listing.bucket, row.name);
 export function fileTable(open) {
   const {rows, error, selected} = listing;
   return html`
-    <div class="row tools">${selected.size ? selectionTools() : finder()}</div>
+    <div class="row tools">${selected.size ? selectionTools() : [finder(), restoreButton()]}</div>
+    ${deletedFiles()}
     ${error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${load}>Try again</button></p>` : nothing}
     ${rows?.length ? table(rows, open) : nothing}
@@ -142,6 +144,9 @@ function pressed(event) {
   event.preventDefault();
 }
 
+/** Return whether deleted files can be restored. */
+const wayBack = () => (listing.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "Nobody can bring them back.");
+
 /** Ask, and then delete the files and folders of these rows. */
 export function askToDelete(bucket, rows, done = () => {}) {
   const folders = rows.filter(row => row.isFolder).length;
@@ -154,9 +159,10 @@ export function askToDelete(bucket, rows, done = () => {}) {
         <li class="wrap"><bdi>${readable(name)}</bdi></li>`)}
         ${rest > 0 ? html`<li class="dim">and ${count(rest)} more</li>` : nothing}</ul>
       ${folders ? html`<p>All files in ${folders === 1 ? "the folder" : "the folders"} are deleted too.</p>` : nothing}
-      <p class="dim">Nobody can bring them back.</p>`,
+      <p class="dim">${wayBack()}</p>`,
     act: () => {
       deleteRows(bucket, rows);
+      listing.news = null;
       listing.selected.clear();
       redraw();
       done();
@@ -172,7 +178,8 @@ function askToDeleteAll(bucket, folder, begin) {
     isDangerous: true,
     isReady: ({sure}) => Boolean(sure),
     content: () => html`<p class="wrap"><bdi>${readable(folder + begin || bucket)}</bdi></p>
-      <label class="check"><input type="checkbox" name="sure"> Delete all ${begin ? "these" : "its"} files, also those on other pages</label>`,
+      <label class="check"><input type="checkbox" name="sure"> Delete all ${begin ? "these" : "its"} files, also those on other pages</label>
+      <p class="dim">${wayBack()}</p>`,
     act: () => {
       deletes.add([deleteAll(bucket, folder + begin)]);
       listing.selected.clear();

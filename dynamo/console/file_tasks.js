@@ -4,7 +4,7 @@ import {ApiError, ask, authorized, errorOf, get, pathOf, send} from "./api.js";
 import {refreshSoon} from "./file_listing.js";
 import {keepWork} from "./session.js";
 import {TaskQueue} from "./task_queue.js";
-import {drawTasks} from "./task_panel.js";
+import {drawTasks, showQueue} from "./task_panel.js";
 
 /** Size up to which a version goes through the browser when somebody chooses it. */
 export const KEPT_BYTES_MAX = 1e9;
@@ -24,6 +24,8 @@ const isAnswering = () => send("GET", "healthz", {signal: AbortSignal.timeout(PR
 const shared = {isAnswering, changed: drawTasks};
 export const uploads = new TaskQueue(shared);
 export const deletes = new TaskQueue(shared);
+showQueue(uploads, "Uploading", "Uploaded");
+showQueue(deletes, "Deleting", "Deleted");
 
 keepWork(() => !uploads.isQuiet || !deletes.isQuiet, () => {
   uploads.resume();
@@ -92,7 +94,7 @@ export function put(path, body, headers, signal, progress) {
     const request = new XMLHttpRequest();
     request.open("PUT", path);
     request.responseType = "json";
-    for (const [name, value] of Object.entries(authorized(headers))) request.setRequestHeader(name, value);
+    for (const [name, value] of Object.entries(authorized(path, headers))) request.setRequestHeader(name, value);
     const silent = () => {
       request.abort();
       fail(new ApiError(0, "no_answer", "The node does not answer."));

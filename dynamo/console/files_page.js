@@ -2,14 +2,16 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {bucketCard, bucketList, bucketNamed, buckets, bucketTable, loadBuckets, newBucketButton, opennessOf} from "./bucket_list.js";
+import {letKeyOwn} from "./bucket_dialogs.js";
 import {openDialog} from "./dialog.js";
 import {chosenFiles, readDrop} from "./dropped_files.js";
 import {fileDetails, openFile} from "./file_details.js";
-import {load, listing, openFolder, refreshSoon} from "./file_listing.js";
+import {closeFolder, load, listing, openFolder, refreshSoon} from "./file_listing.js";
 import {foldersTo, linkTo, readable, readLink, shortName} from "./file_names.js";
 import {fileTable} from "./file_table.js";
 import {upload} from "./file_tasks.js";
-import {may, session} from "./session.js";
+import {askFor} from "./login_fields.js";
+import {may, mayMakeBuckets, session} from "./session.js";
 
 export const title = "Files";
 
@@ -51,7 +53,7 @@ async function lookAround() {
 
 export function show(path) {
   const {bucket, folder, key} = readLink(path);
-  if (bucket && session.client === "admin") return manage(bucket);
+  if (bucket && isClosed(bucket)) return manage(bucket);
   openFolder(bucket, folder);
   openFile(bucket, key);
   const shows = key === null ? (bucket ? "folder" : "buckets") : "file";
@@ -65,12 +67,32 @@ export function show(path) {
   </div>`;
 }
 
+/** Return true if only the admin token shows a bucket. A key without a right may still read by a policy. */
+function isClosed(bucket) {
+  if (session.client === "admin") return true;
+  const hasRight = session.key?.rights.some(found => found.bucket === bucket);
+  return session.hasToken && !hasRight && listing.bucket === bucket && listing.error?.code === "access_denied";
+}
+
+function letMyKeyIn(bucket) {
+  openDialog({
+    title: "Let your key use this bucket?",
+    button: "Allow it",
+    content: () => html`<p>The key <b>${session.key.name || session.key.id}</b> becomes an owner of <bdi>${readable(bucket)}</bdi>.
+      Whoever has the key can then read, write and delete all its files.</p>`,
+    act: () => letKeyOwn(bucket).then(loadBuckets).then(closeFolder).then(redraw),
+  });
+}
+
 /** Return a bucket as the admin token shows it: with its properties, and without its files. */
 function manage(bucket) {
   return html`<div class="files" data-shows="folder">${head(bucket, "")}
     <div class="columns"><div class="side">${bucketList(bucket)}${bucketCard(bucket)}</div>
-      <section class="card list" aria-label="Files"><div class="empty"><p><b>The admin token opens no files.</b></p>
-        <p class="dim">You can change this bucket, and choose who may use it. To see its files, log in with an access key that may read them.</p></div></section>
+      <section class="card list" aria-label="Files"><div class="empty">
+        <p><b>${session.key ? "Your key may not read this bucket." : "The admin token opens no files."}</b></p>
+        <p class="dim">You can change this bucket, and choose who may use it. Its files need an access key that may read them.</p>
+        ${session.key ? html`<button class="main" @click=${() => letMyKeyIn(bucket)}>Let my key use it…</button>`
+          : html`<button class="main" @click=${() => askFor("key")}>Add an access key…</button>`}</div></section>
     </div></div>`;
 }
 
@@ -79,10 +101,9 @@ function start() {
   if (buckets.error) return html`<p class="notice bad" role="alert">${buckets.error}</p>`;
   if (!buckets.list) return html`<p class="empty late dim">Reading the buckets…</p>`;
   if (buckets.list.length) return bucketTable();
-  const mayMake = session.client !== "key" || session.key.create_buckets;
   return html`<div class="empty">
-    <p><b>There are no buckets ${session.client === "key" ? "for this key" : "yet"}.</b></p>
-    <p class="dim">${mayMake ? "Files are kept in buckets. Make one, and drop your files into it."
+    <p><b>There are no buckets ${session.client === "key" && !session.hasToken ? "for this key" : "yet"}.</b></p>
+    <p class="dim">${mayMakeBuckets() ? "Files are kept in buckets. Make one, and drop your files into it."
       : "Ask somebody with the admin token, or the owner of a bucket, to let this key use one."}</p>
   </div>`;
 }
@@ -100,7 +121,7 @@ function head(bucket, folder) {
         at === 1 && left ? html`<span class="dim">/ …</span>` : nothing,
         crumb(name, shortName(name, folders[folders.indexOf(name) - 1] ?? "")),
       ])}${opennessOf(bucket) ? html`<span class="badge calm">${opennessOf(bucket)}</span>` : nothing}</h1>
-    ${may("write", bucket, folder) ? html`<button @click=${() => newFolder(bucket, folder)}>New folder</button>
+    ${may("write", bucket, folder) && !isClosed(bucket) ? html`<button @click=${() => newFolder(bucket, folder)}>New folder</button>
       ${chooser("Upload folder", "", true)} ${chooser("Upload files", "main", false)}` : nothing}
   </div>`;
 }

@@ -7,6 +7,12 @@ export function count(number) {
   return number == null ? "–" : number.toLocaleString("en");
 }
 
+/** Return a number of files, such as "1 file" or "8,204 files". */
+export const files = number => (number === 1 ? "1 file" : `${count(number)} files`);
+
+/** Return a number of days, such as "1 day" or "30 days". */
+export const days = number => (number === 1 ? "1 day" : `${count(number)} days`);
+
 /** Return a size in bytes with a fitting unit, such as 3.4 MB. */
 export function size(bytes) {
   if (bytes == null) return "–";

@@ -41,6 +41,7 @@ export function show([open]) {
   return html`<div class="title"><h1 tabindex="-1">Keys</h1><button class="main" ?disabled=${!known.buckets} @click=${() => makeKey(known.buckets, read)}>New key</button></div>
     ${error ? html`<p class="card notice bad" role="alert">${error}</p>` : nothing}
     <p class="card notice well" role="status" ?hidden=${!told}>${told}</p>
+    ${keys || error ? nothing : html`<p class="card empty late dim" role="status">Loading the keys…</p>`}
     ${keys?.length === 0 ? empty() : nothing}
     ${keys?.length ? html`<div class="keys-page">
       <section class="card" aria-label="All keys">${table(keys, open)}</section>

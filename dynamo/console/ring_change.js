@@ -18,7 +18,6 @@ const VERBS = {leave: name => `Let ${name} leave`, remove: name => `Remove ${nam
 const dialog = document.createElement("dialog");
 dialog.className = "plan";
 dialog.setAttribute("aria-labelledby", "plan-title");
-document.body.append(dialog);
 
 let asked = {};
 
@@ -26,6 +25,7 @@ let asked = {};
 export async function planChange(kind, name) {
   asked = {kind, name};
   draw();
+  if (!dialog.isConnected) document.body.append(dialog);
   dialog.showModal();
   await update(get(`v1/ring/plan?limit=1&${kind}=${encodeURIComponent(name)}`).then(plan => ({plan})));
 }

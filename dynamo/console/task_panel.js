@@ -1,9 +1,8 @@
 // The panel that shows uploads and deletes under way, on every page of the console. It is drawn by
 // itself, because its numbers change many times a second.
 import {html, nothing, render} from "./vendor/lit-html.js";
-import {count, duration, size} from "./format.js";
+import {count, duration, files, size} from "./format.js";
 import {readable} from "./file_names.js";
-import {deletes, uploads} from "./file_tasks.js";
 import {session} from "./session.js";
 
 const DRAW_MS = 150;
@@ -12,14 +11,17 @@ const GONE_AFTER_MS = 6000;
 const LARGE = 5e6;
 const NAMES_SHOWN = 50;
 
-const KINDS = [
-  {queue: () => uploads, doing: "Uploading", did: "Uploaded"},
-  {queue: () => deletes, doing: "Deleting", did: "Deleted"},
-];
+/** The queues, each with the words for what it does. */
+const kinds = [];
 
 let panel = null;
 let drawing = 0;
 let hiding = 0;
+
+/** Show the tasks of a queue from now on. `doing` and `did` are words such as "Uploading" and "Uploaded". */
+export function showQueue(queue, doing, did) {
+  kinds.push({queue, doing, did});
+}
 
 /** Draw the panel soon. Many calls cost one drawing. */
 export function drawTasks() {
@@ -34,12 +36,12 @@ function draw() {
     panel.setAttribute("aria-label", "Uploads and deletes");
     document.body.append(panel);
   }
-  const shown = KINDS.filter(({queue}) => isShown(queue()));
+  const shown = kinds.filter(({queue}) => isShown(queue));
   // Numbers that change all the time would be noise for screen readers.
   render(html`<div role="status" class="unseen">${shown.map(spoken).join(". ")}</div>
     ${shown.map(section)}`, panel);
   clearTimeout(hiding);
-  if (shown.length && shown.every(({queue}) => queue().isQuiet)) hiding = setTimeout(hide, GONE_AFTER_MS);
+  if (shown.length && shown.every(({queue}) => queue.isQuiet)) hiding = setTimeout(hide, GONE_AFTER_MS);
 }
 
 function isShown(queue) {
@@ -47,12 +49,12 @@ function isShown(queue) {
 }
 
 function hide() {
-  for (const {queue} of KINDS) if (queue().isQuiet) queue().total = 0;
+  for (const {queue} of kinds) if (queue.isQuiet) queue.total = 0;
   draw();
 }
 
 function heading({queue, doing, did}) {
-  const {isBusy, total, done, stopped, paused} = queue();
+  const {isBusy, total, done, stopped, paused} = queue;
   if (!isBusy) return done ? `${did} ${files(done)}` : `Nothing ${did.toLowerCase()}`;
   const word = stopped ? "Stopped" : paused ? "Waiting" : doing;
   // The files of a folder are counted only when they are listed.
@@ -61,17 +63,13 @@ function heading({queue, doing, did}) {
 
 /** Return what screen readers say of a queue. */
 function spoken(kind) {
-  const {failed, aside, paused} = kind.queue();
+  const {failed, aside, paused} = kind.queue;
   return [heading(kind), paused, failed.length ? `${files(failed.length)} failed` : "",
     aside.length ? `${files(aside.length)} ${aside.length === 1 ? "needs" : "need"} an answer` : ""].filter(Boolean).join(". ");
 }
 
-function files(number) {
-  return number === 1 ? "1 file" : `${count(number)} files`;
-}
-
 function section(kind) {
-  const queue = kind.queue();
+  const queue = kind.queue;
   const {left} = queue.isBusy ? queue.progress() : {};
   const close = () => {
     queue.drop([...queue.failed, ...queue.aside]);

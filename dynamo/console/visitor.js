@@ -25,9 +25,13 @@ export function visitor() {
   const {client, key} = session;
   if (client === "everybody") return nothing;
   if (client === "nobody") return location.hash.length > 2 ? html`<a class="button" href="#/">Log in</a>` : nothing;
-  const name = client === "admin" ? "admin" : key.name || key.id;
+  const name = [session.hasToken && "admin", key && (key.name || key.id)].filter(Boolean).join(" + ");
+  // Most visitors never add a credential, so its dialog is loaded when somebody does.
+  const add = kind => import("./login_fields.js").then(({askFor}) => askFor(kind));
   return menu(html`<b class="cut">${name}</b>`, html`
-    <p>${client === "admin" ? "You see the cluster and its keys, but no files."
-      : html`You see what the access key <b>${key.id}</b> may read.`}</p>
+    <p>${session.hasToken ? `You see the cluster and its keys${key ? "." : ", but no files."}` : nothing}
+      ${key ? html`You see what the access key <b>${key.id}</b> may read.` : nothing}</p>
+    ${key ? nothing : html`<button @click=${() => add("key")}>Add an access key…</button>`}
+    ${session.hasToken ? nothing : html`<button @click=${() => add("token")}>Add the admin token…</button>`}
     <button @click=${() => logOut()}>Log out</button>`, "visitor");
 }

@@ -1,5 +1,5 @@
 // Where the copies of one file are, asked from each of them.
-import {html, nothing} from "./vendor/lit-html.js";
+import {html} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {encodeKey, get} from "./api.js";
 import {holders, ringOf} from "./file_copies.js";
@@ -31,7 +31,8 @@ export function show([bucket, ...parts]) {
     ask();
   }
   return html`<div class="title"><h1><bdi>${readable(key)}</bdi> <small class="dim">in <bdi>${readable(bucket)}</bdi></small></h1></div>
-    ${found.error ? html`<p class="card">${found.error}</p>` : found.told ? copies(found.told, bucket, parts) : nothing}`;
+    ${found.error ? html`<p class="card">${found.error}</p>` : found.told ? copies(found.told, bucket, parts)
+      : html`<p class="card empty late dim" role="status">Asking the nodes…</p>`}`;
 }
 
 async function ask() {

@@ -87,11 +87,11 @@ def test_a_page_is_readable_on_any_screen_and_asks_nobody_but_its_node(
     assert [url for url in page.requested if not url.startswith(own)] == []
 
 
-def nameless(page: Page) -> list[str]:
+def nameless(page: Page, more_than: int = 3) -> list[str]:
     """Return the roles of things that people can use and that have no name for screen readers."""
     nodes = page.call("Accessibility.getFullAXTree")["nodes"]
     used = [node for node in nodes if node.get("role", {}).get("value") in USED]
-    assert len(used) > 3
+    assert len(used) > more_than
     return [node["role"]["value"] for node in used if not node.get("name", {}).get("value")]
 
 

@@ -68,14 +68,12 @@ async def make_key(node: Cluster, bucket: str, *rights: str) -> tuple[str, str]:
 def log_in(page: Page, name: str, secret: str) -> None:
     """Fill in the form with the keyboard. `name` is the id of a key, or "admin"."""
     page.wait("document.querySelector('.login input')", SOON_S)
-    if name == "admin":
-        page.click("input[value=admin]")
-        page.wait("document.querySelector('input[name=username]').hidden")
-    else:
+    page.js("document.querySelector('.login').reset()")
+    if name != "admin":
         page.js("document.querySelector('input[name=username]').focus()")
         page.write(name)
-    page.js("document.querySelector('input[name=password]').value = ''")
-    page.js("document.querySelector('input[name=password]').focus()")
+    field = "token" if name == "admin" else "password"
+    page.js(f"document.querySelector('input[name={field}]').focus()")
     page.write(secret)
     page.press("Enter")
 
@@ -87,7 +85,7 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     assert (await ask(node, "PUT", "buckets/photos")).status == 201
     page = browser.open(f"{node['n1'].url}/")
     log_in(page, "admin", "a wrong token")
-    page.wait_for_text("The token is wrong.", SOON_S)
+    page.wait_for_text("The admin token is wrong.", SOON_S)
     log_in(page, "admin", TOKEN)
     page.wait_for_text("All is well.", SOON_S)
     page.go(f"{node['n1'].url}/?again#/keys")  # The tab is still logged in.
@@ -186,8 +184,8 @@ async def test_who_makes_a_bucket_can_change_it_at_once(node: Cluster, browser: 
     page.wait("document.activeElement.name === 'name'")
     page.write("mine")
     page.press("Enter")
-    page.click_button("Settings", ".bucket", SOON_S)
-    page.wait_for_text("Settings of mine", SOON_S)
+    page.click(".bucket a[href='#/settings/mine']")
+    page.wait_for_text("Size limit", SOON_S)
     page.close()
 
 

@@ -45,7 +45,13 @@ FLAGS = (
     "--hide-scrollbars",
     "--force-color-profile=srgb",
 )
-KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, ""), " ": (32, " ")}
+KEYS = {
+    "Enter": (13, "\r"),
+    "Tab": (9, ""),
+    "Escape": (27, ""),
+    " ": (32, " "),
+    "ArrowDown": (40, ""),
+}
 """The code and the text of keys that are not letters."""
 
 RENUMBER = """

@@ -1,0 +1,94 @@
+// The versions that a bucket with versioning keeps of the open file. Each can be opened and restored.
+import {html, nothing} from "./vendor/lit-html.js";
+import {encodeKey, get, pathOf} from "./api.js";
+import {keepFocus} from "./dialog.js";
+import {redraw} from "./drawing.js";
+import {nameOnDisk} from "./file_names.js";
+import {preview, readText} from "./file_preview.js";
+import {size, time} from "./format.js";
+import {restoreFile} from "./restore.js";
+import {may, session} from "./session.js";
+
+const PAGE = 20;
+
+/** `shown` has the id of the version that is open, and its `file` or an `error` when they are read. */
+const past = {bucket: "", key: null, versions: [], next: null, shown: null, news: null, isBusy: false};
+
+/** Return true if the newest version of the open file says that it was deleted. */
+export const wasDeleted = () => past.versions[0]?.deleted ?? false;
+
+/** Read the newest versions of a file, or those after the version `after`. */
+export async function readHistory(bucket, key, after = "") {
+  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, shown: null, news: null});
+  if (key === null || session.client === "nobody") return;
+  // The visitor may lack the right to list versions, and a node of an earlier release has no such route.
+  const told = await get(`${pathOf(bucket)}/versions/${encodeKey(key)}?limit=${PAGE}&start_after=${after}`).catch(() => null);
+  if (!told || told.versioning === "off" || bucket !== past.bucket || key !== past.key) return;
+  Object.assign(past, {versions: [...(after ? past.versions : []), ...told.versions], next: told.next});
+  redraw();
+}
+
+/** Return the list of versions. `read(version)` describes one, and `changed()` is called after a restore. */
+export function fileHistory(read, changed) {
+  const {bucket, key, versions, next, news} = past;
+  if (!versions.length) return nothing;
+  return html`<h3 id="history" tabindex="-1">Versions</h3>
+    <p class="notice ${news?.isBad ? "bad" : "well"}" role="status" ?hidden=${!news}>${news?.text}</p>
+    <ol class="history" aria-labelledby="history">${versions.map(version => historyRow(version, read, changed))}</ol>
+    ${next ? html`<button class="quiet" @click=${() => readHistory(bucket, key, next)}>Show older versions</button>` : nothing}`;
+}
+
+function historyRow(version, read, changed) {
+  const {bucket, key, shown, isBusy} = past;
+  const when = time(version.modified);
+  const isOld = !version.latest && !version.deleted;
+  const isShown = isOld && shown?.id === version.id;
+  return html`<li class=${version.deleted ? "removed" : version.latest ? "current" : ""}>
+    <div class="row">
+      <span><time datetime=${version.modified} title=${new Date(version.modified).toLocaleString("en-GB")}>${when}</time>
+        <span class="dim">${version.deleted ? "deleted" : size(version.size)}</span></span>
+      ${version.latest && !version.deleted ? html`<span class="badge calm">current</span>` : nothing}
+      ${isOld ? html`<button class="quiet" aria-label="Open the version of ${when}" aria-expanded=${isShown}
+        @click=${() => toggle(version, read)}>${isShown ? "Close" : "Open"}</button>` : nothing}
+      ${isOld && may("write", bucket, key) ? html`<button aria-label="Restore the version of ${when}" ?disabled=${isBusy}
+        @click=${() => restore(version, changed)}>Restore</button>` : nothing}
+    </div>
+    ${isShown ? opened(shown, key) : nothing}
+  </li>`;
+}
+
+function opened({file, error}, key) {
+  if (error) return html`<p class="notice bad" role="alert">${error}</p>`;
+  if (!file) return html`<p class="dim">Reading…</p>`;
+  return html`${preview(file)}<p><a href=${file.link} download=${nameOnDisk(key)}>Download this version</a></p>`;
+}
+
+async function toggle(version, read) {
+  const shown = (past.shown = past.shown?.id === version.id ? null : {id: version.id});
+  redraw();
+  if (!shown) return;
+  try {
+    const file = await read(version);
+    if (file.kind === "text") file.text = await readText(file.path, file.size);
+    shown.file = file;
+  } catch (error) {
+    shown.error = error.message;
+  }
+  redraw();
+}
+
+async function restore(version, changed) {
+  const {bucket, key} = past;
+  past.isBusy = true;
+  redraw();
+  const news = await restoreFile(bucket, key, version.id).then(
+    () => ({text: `The file is again as it was at ${time(version.modified)}.`}),
+    error => ({text: error.message, isBad: true}));
+  past.isBusy = false;
+  if (bucket !== past.bucket || key !== past.key) return;
+  Object.assign(past, {news, shown: null});
+  // The rows move down, so the button that has the focus would stand for another version.
+  document.querySelector("#history")?.focus();
+  changed();
+  keepFocus();
+}

@@ -1,0 +1,184 @@
+// The dialogs that change a bucket's settings. Each says what it will do to the files that are there.
+//
+// Each takes the bucket with its settings, and a function that reads them again.
+import {html, nothing} from "./vendor/lit-html.js";
+import {get, pathOf, post} from "./api.js";
+import {properties, propertyFields} from "./bucket_properties.js";
+import {now} from "./cluster_state.js";
+import {openDialog} from "./dialog.js";
+import {readable} from "./file_names.js";
+import {days, files, size} from "./format.js";
+
+const GB = 1e9;
+const DAY_MS = 86400000;
+const PAUSE_MS = 300;
+
+/** The kinds of public access, each with its name and what it means. */
+export const OPEN = {
+  "": ["Only keys", "Nobody reads a file without a key, or a link that a key has signed."],
+  read: ["Anybody with the address of a file", "Whoever knows or guesses the name of a file can read it."],
+  list: ["Anybody", "Whoever reaches a node can list and read all files."],
+};
+const METHODS = {read: ["GET", "HEAD"], write: ["GET", "HEAD", "PUT", "POST"], all: ["GET", "HEAD", "PUT", "POST", "DELETE"]};
+
+const putSettings = (bucket, settings) => post(`${pathOf(bucket.name)}/settings`, settings, "PUT");
+const putProperties = (bucket, changed) => post(pathOf(bucket.name), changed, "PUT");
+
+/** Change a list of rules as it is now. Somebody else may have changed it since the page was read. */
+async function editRules(bucket, name, edit) {
+  await putSettings(bucket, {[name]: edit((await get(`${pathOf(bucket.name)}/settings`))[name])});
+}
+
+/** Open a dialog. `effect(fields)` says what `save(fields)` will do. `first` has the fields at the start. */
+function ask(changed, {first = {}, form = () => nothing, effect, save, button = "Save", ...more}) {
+  const content = ({fields}) => {
+    const given = Object.keys(fields).length ? fields : first;
+    return html`${form(given)}<div class="effect" role="status"><b>The files that are there</b><p>${effect(given)}</p></div>`;
+  };
+  return openDialog({...more, button, content, act: fields => save(fields).finally(changed)});
+}
+
+const choice = (name, value, first, text, more) => html`<label class="choice">
+  <input type="radio" name=${name} value=${value} ?checked=${value === first} ?autofocus=${value === first}>
+  <span><b>${text}</b><span class="dim">${more}</span></span></label>`;
+
+/** Return the files that a prefix chooses, in words. */
+export const filesOf = prefix => (prefix ? html`Files that begin with “<bdi>${readable(prefix)}</bdi>”` : "All files");
+
+export function versioning(bucket, changed) {
+  const {versioning: state, old_versions: old, conflicts, locks} = bucket;
+  const first = {state: "on", days: old?.days ?? (state === "off" ? 30 : ""), kept: old?.kept ?? ""};
+  ask(changed, {
+    title: "Old versions",
+    first,
+    form: fields => html`
+      ${choice("state", "on", "on", "Keep old versions", "What is replaced or deleted can be restored. Old versions take room.")}
+      ${state === "off" || locks ? nothing : choice("state", "paused", "on", "Pause", "What is written from now on is gone for good when it is replaced or deleted.")}
+      <label>Remove an old version after so many days <input name="days" type="number" min="1" max="365000" placeholder="never" value=${first.days}></label>
+      <label ?hidden=${!fields.days}>But always keep so many old versions of each file
+        <input name="kept" type="number" min="1" max="100" placeholder="none" value=${first.kept}></label>`,
+    effect: fields => [
+      state === "off" ? "Each file becomes its own first version. What was deleted before does not come back." : "The files stay as they are.",
+      fields.state === "paused" ? "The next change of a file also replaces the version that it had before versioning was on." : "",
+      state !== "off" && fields.days ? `Versions that were replaced or deleted more than ${days(Number(fields.days))} ago are removed for good within hours.` : "",
+      conflicts === "latest" ? "" : "If a file has two versions now because two clients wrote it at once, only the newest stays.",
+      state === "off" ? "Later you can pause versioning, but not undo it." : "",
+    ].join(" "),
+    save: async fields => {
+      if (fields.state === "on" && conflicts !== "latest") await putProperties(bucket, {conflicts: "latest"});
+      const rule = fields.days ? {days: Number(fields.days), kept: Number(fields.kept) || null} : null;
+      await putSettings(bucket, {versioning: fields.state, old_versions: rule});
+    },
+  });
+}
+
+export function addExpiry(bucket, changed) {
+  const seen = {prefix: null, page: null};
+  const look = async prefix => {
+    if (prefix !== seen.prefix) return;
+    // The admin token may not list files. The dialog then says what happens without a number.
+    const page = await get(`${pathOf(bucket.name)}/objects?${new URLSearchParams({prefix})}`).catch(() => null);
+    if (prefix === seen.prefix) seen.page = page;
+    dialog.draw();
+  };
+  const effect = ({prefix = "", days: age}) => {
+    if (prefix !== seen.prefix) {
+      Object.assign(seen, {prefix, page: null});
+      setTimeout(look, PAUSE_MS, prefix);
+    }
+    if (!age) return "The rule holds for them too, by the day on which each was written.";
+    const old = seen.page?.objects.filter(file => now() - Date.parse(file.modified) > age * DAY_MS).length;
+    const isAll = seen.page?.next === null;
+    const which = old ? `${isAll ? "" : "At least "}${files(old)} ${old === 1 ? "is" : "are"} older already, and will be deleted within hours.`
+      : isAll ? "None is that old yet. Each is deleted when it is." : "Those that are older already will be deleted within hours.";
+    return `${which} ${bucket.versioning === "on" ? "They stay as old versions, and can be restored." : "Nobody can bring them back."}`;
+  };
+  const dialog = ask(changed, {
+    title: "Delete files by their age",
+    button: "Add the rule",
+    isDangerous: bucket.versioning !== "on",
+    form: () => html`<label>Files that begin with <input name="prefix" autofocus autocomplete="off" placeholder="all files"></label>
+      <label>Delete them so many days after they were written <input name="days" type="number" min="1" max="365000" required></label>`,
+    effect,
+    save: fields => editRules(bucket, "expiry", rules => [...rules, {prefix: fields.prefix, days: Number(fields.days)}]),
+  });
+}
+
+/** Ask, and then remove a rule from the setting `name`. */
+export function removeRule(bucket, name, rule, changed) {
+  ask(changed, {
+    title: "Remove this rule?",
+    button: "Remove it",
+    effect: () => (name === "expiry" ? "This rule deletes no more files. What it has deleted does not come back."
+      : "They stay as they are. Scripts of that site cannot use them any more."),
+    save: () => editRules(bucket, name, rules => rules.filter(each => JSON.stringify(each) !== JSON.stringify(rule))),
+  });
+}
+
+export function quota(bucket, changed) {
+  const first = {most: bucket.max_bytes === null ? "" : String(bucket.max_bytes / GB)};
+  ask(changed, {
+    title: "Size limit",
+    first,
+    form: () => html`<label>Largest size of all files together, in GB
+      <input name="most" type="number" min="0" max="1000000000" step="any" placeholder="no limit" autofocus value=${first.most}></label>`,
+    effect: ({most}) => (!most ? "They stay, and the bucket takes more as long as the disks have room."
+      : bucket.bytes > most * GB ? `None is deleted. They take ${size(bucket.bytes)}, which is more, so the bucket refuses new files at once.`
+        : `None is deleted. At ${size(most * GB)} the bucket refuses new files.${bucket.versioning === "off" ? "" : " Old versions count too."}`),
+    save: ({most}) => putProperties(bucket, {max_bytes: most ? Math.round(most * GB) : null}),
+  });
+}
+
+export function openness(bucket, changed) {
+  const first = {open: bucket.public ?? ""};
+  ask(changed, {
+    title: "Who may read without a key",
+    first,
+    form: () => Object.entries(OPEN).map(([value, [text, more]]) => choice("open", value, first.open, text, more)),
+    effect: ({open}) => (open ? `All of them are public at once${bucket.versioning === "off" ? "" : ", also their old versions"}. To write still needs a key.`
+      : "Their plain addresses need a key. Links that a key has signed work until they end."),
+    save: ({open}) => putProperties(bucket, {public: open || null}),
+  });
+}
+
+export function addSite(bucket, changed) {
+  const save = async ({site, may}) => {
+    // A browser names a site without a path, so a rule with one would never fit.
+    const origin = /^(\*$|https?:\/\/[^/\s?#]+)/.exec(site.trim().toLowerCase())?.[0];
+    if (!origin) throw new Error("Write the site like https://example.com, or * for every site.");
+    await editRules(bucket, "cors", rules => [...rules, {origins: [origin], methods: METHODS[may], headers: ["*"], exposed: ["ETag"]}]);
+  };
+  ask(changed, {
+    title: "Allow another web site",
+    button: "Allow it",
+    form: () => html`<label>The site, or * for every site
+        <input name="site" required autofocus autocomplete="off" spellcheck="false" placeholder="https://example.com"></label>
+      <label>Its scripts may <select name="may"><option value="read">read files</option><option value="write">read and upload files</option>
+        <option value="all">read, upload and delete files</option></select></label>`,
+    effect: () => "They stay as they are. Where a key or a signed link is needed, the site needs one too.",
+    save,
+  });
+}
+
+export function encryption(bucket, changed) {
+  const isOn = bucket.encryption;
+  ask(changed, {
+    title: isOn ? "Stop encrypting new files?" : "Encrypt new files?",
+    button: isOn ? "Switch off" : "Switch on",
+    form: () => (isOn ? nothing : html`<p>The nodes encrypt each new file with the cluster's key, and decrypt it for whoever may read it.
+      Names and sizes are not encrypted. The cluster's secret protects the key. In a cluster without a secret, whoever has a whole disk can read the files.</p>`),
+    effect: () => (isOn ? "Those that are encrypted stay encrypted, and can be read as before."
+      : "They stay as they are. To encrypt one, upload it again."),
+    save: () => putSettings(bucket, {encryption: !isOn}),
+  });
+}
+
+export function copies(bucket, changed) {
+  ask(changed, {
+    title: "Copies",
+    form: () => propertyFields(bucket),
+    effect: ({conflicts = bucket.conflicts}) => `If you change the number of copies, the nodes adjust them in the background.${
+      conflicts === "latest" && bucket.conflicts !== "latest" ? " Of a file that has two versions now, only the newest stays." : ""}`,
+    save: fields => putProperties(bucket, properties(bucket, fields)),
+  });
+}

@@ -1,0 +1,119 @@
+// The settings of a bucket. Each is a sentence, with a button that changes it.
+import {html, nothing} from "./vendor/lit-html.js";
+import {get, pathOf} from "./api.js";
+import {keepFocus} from "./dialog.js";
+import {redraw} from "./drawing.js";
+import {linkTo, readable} from "./file_names.js";
+import {count, days, names, size} from "./format.js";
+import {session} from "./session.js";
+import * as change from "./settings_dialogs.js";
+
+export const title = "Settings";
+
+/** `bucket` has the properties and the settings together. It is null until the node has told them. */
+let known = {name: null};
+
+export function leave() {
+  known = {name: null};
+}
+
+async function read() {
+  const mine = known;
+  try {
+    const [properties, settings] = await Promise.all([get(pathOf(mine.name)), get(`${pathOf(mine.name)}/settings`)]);
+    Object.assign(mine, {bucket: {...properties, ...settings}, error: ""});
+  } catch (error) {
+    mine.error = error.message;
+  }
+  redraw();
+  keepFocus();
+}
+
+/** Return the page for the bucket that the address names. */
+export function show([name = ""]) {
+  if (name !== known.name) {
+    known = {name, bucket: null, error: ""};
+    read();
+  }
+  const {bucket, error} = known;
+  return html`<div class="files settings">
+    <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
+      <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
+    ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
+    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, sites, encryption, copies].map(part => part(bucket))}</div>`
+      : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
+  </div>`;
+}
+
+/** Return one setting. `term` is what S3 calls it, and `open` opens its dialog. */
+function setting({name, term, state, isOn, button = "Change…", open}, text) {
+  return html`<section class="setting" aria-label=${name}>
+    <div><h2>${name}</h2><span class="dim">${term}</span></div>
+    <div><p><b class="setting-state ${isOn ? "on" : ""}">${state}</b></p>${text}</div>
+    ${open ? html`<button aria-label="${name}: ${button}" @click=${() => open(known.bucket, read)}>${button}</button>` : nothing}
+  </section>`;
+}
+
+const explained = text => html`<p class="dim">${text}</p>`;
+
+const rule = (text, label, remove) => html`<li class="row"><span class="wrap">${text}</span>
+  <button class="quiet" aria-label="Remove the rule for ${label}" @click=${remove}>Remove</button></li>`;
+
+function versions({versioning, old_versions: old, other_rules: others}) {
+  const stay = old ? `Old versions are removed after ${days(old.days)}${old.kept ? `, except the newest ${count(old.kept)} of each file` : ""}.`
+    : `Old versions stay${others.length ? ", unless a rule that was set through S3 removes them" : " for ever"}.`;
+  const [state, text] = {
+    off: ["Off", "What is replaced or deleted is gone for good."],
+    on: ["On", `What is replaced or deleted can be restored. ${stay}`],
+    paused: ["Paused", `Changes make no new old versions. ${stay}`],
+  }[versioning];
+  return setting({name: "Old versions", term: "Versioning", state, isOn: versioning === "on",
+    button: versioning === "on" ? "Change…" : "Switch on…", open: change.versioning}, explained(text));
+}
+
+function expiry(bucket) {
+  const {expiry: rules, other_rules: others} = bucket;
+  const state = rules.length ? "Files are deleted by their age" : others.length ? "As set through S3" : "Files stay until somebody deletes them";
+  return setting({name: "Expiry", term: "Lifecycle rules", state, isOn: rules.length, button: "Add a rule…", open: change.addExpiry}, html`
+    <ul>${rules.map(each => rule(html`${change.filesOf(each.prefix)}: ${days(each.days)} after they were written`,
+      readable(each.prefix) || "all files", () => change.removeRule(bucket, "expiry", each, read)))}</ul>
+    ${others.length ? explained(`Further rules were set through S3, and only an S3 client changes them: ${names(others.map(readable))}.`) : nothing}`);
+}
+
+function quota({max_bytes: most, bytes}) {
+  const used = bytes == null ? "" : `The files take ${size(bytes)} now.`;
+  return setting({name: "Size limit", term: "Quota", state: most === null ? "No limit" : `At most ${size(most)}`, isOn: most !== null, open: change.quota}, html`
+    ${explained(`${used} ${most !== null && bytes >= most ? "The bucket is full, and refuses more." : ""}`)}
+    ${most && bytes != null ? html`<meter max=${most} high=${most * 0.9} value=${bytes} aria-label="Share of the limit that is used"></meter>` : nothing}`);
+}
+
+function openness({public: open, public_by_policy: byPolicy, public_blocked: isBlocked}) {
+  const head = {name: "Public access", term: "Without a key"};
+  if (session.client === "everybody") {
+    return setting({...head, state: "Everybody may read and write", isOn: true}, explained("This cluster asks nobody for a key. That holds for all its buckets."));
+  }
+  const state = isBlocked && open ? "Blocked" : open ? change.OPEN[open][0] : byPolicy ? "As set through S3" : change.OPEN[""][0];
+  return setting({...head, state, isOn: open && !isBlocked, open: change.openness}, html`
+    ${isBlocked && open ? explained("A public access block that was set through S3 overrides this setting.")
+      : byPolicy && !open ? nothing : explained(change.OPEN[open ?? ""][1])}
+    ${byPolicy ? html`<p class="warn">A policy or an ACL that was set through S3 gives something to everybody.</p>` : nothing}`);
+}
+
+function sites(bucket) {
+  const {cors} = bucket;
+  const origins = each => each.origins.map(origin => (origin === "*" ? "Every site" : readable(origin))).join(", ");
+  return setting({name: "Other web sites", term: "CORS", state: cors.length ? "Some sites may use the files" : "No other site may use the files",
+    isOn: cors.length, button: "Allow a site…", open: change.addSite}, html`
+    <ul>${cors.map(each => rule(html`<bdi>${origins(each)}</bdi> may send ${names(each.methods)}`, origins(each),
+      () => change.removeRule(bucket, "cors", each, read)))}</ul>
+    ${explained("This is about scripts in a browser that use the S3 address. Links and pictures need no rule.")}`);
+}
+
+const encryption = ({encryption: isOn}) => setting(
+  {name: "Encryption", term: "On the disks", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…", open: change.encryption},
+  explained(isOn ? "New files are encrypted with the cluster's key. Files from before stay as they were written."
+    : "New files are only encrypted if the program that writes them asks for it."));
+
+const copies = ({n, conflicts}) => setting(
+  {name: "Copies", term: "Replication", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
+  explained(`If two clients write a file at once, ${conflicts === "latest" ? "the newest version counts" : "both versions stay until somebody chooses"}.`));

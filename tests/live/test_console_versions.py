@@ -1,0 +1,248 @@
+"""Old versions and settings in a real browser, by keyboard alone, and with the command."""
+
+from __future__ import annotations
+
+import json
+from urllib.parse import quote
+
+import pytest
+import pytest_twisted
+
+from tests.browser.test_pages import CONTRAST, nameless, no_markup
+from tests.live.test_console_keys import SOON_S, TOKEN, ask, log_in, make_key, node
+from tests.support.browser import find_chromium
+from tests.support.fake_store import run_command
+
+__all__ = ["node"]
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(find_chromium() is None, reason="There is no Chromium on this machine."),
+]
+
+BUCKET = "<img src=x> 100% #ä?"
+FOLDER = "<img src=x onerror=alert(1)>\u202e\n#?%2F/"
+NAMES = ("a.txt", "../up", "deep//" + "ä" * 300)
+NAME_OF_FOCUS = "(e => e.ariaLabel || e.name || e.innerText || '')(document.activeElement)"
+DIALOG_FITS = "(d => !d || d.scrollWidth <= d.clientWidth)(document.querySelector('dialog[open]'))"
+
+
+class Owner:
+    """A key that owns a new bucket."""
+
+    def __init__(self, node, bucket):
+        self.node, self.bucket = node, quote(bucket, safe="")
+
+    async def begin(self):
+        self.key = await make_key(self.node, self.bucket, "owner")
+        return self
+
+    async def ask(self, method, path, told=None):
+        bearer = f"Bearer {'.'.join(self.key)}"
+        path = f"buckets/{self.bucket}{path}"
+        answer = await ask(self.node, method, path, told, Authorization=bearer)
+        assert answer.status < 300, answer.body
+        return answer
+
+    async def keep_versions(self):
+        await self.ask("PUT", "", {"conflicts": "latest"})
+        await self.ask("PUT", "/settings", {"versioning": "on"})
+
+    async def file(self, method, key, body=None):
+        return (await self.ask(method, f"/objects/{quote(key, safe='')}", body)).body
+
+    def open(self, browser, where):
+        page = browser.open(f"{self.node['n1'].url}/#/{where}")
+        log_in(page, *self.key)
+        return page
+
+
+def tab_to(page, name):
+    """Press Tab until the focus is on a control whose name begins like this."""
+    for _ in range(60):
+        if page.js(NAME_OF_FOCUS).startswith(name):
+            return
+        page.press("Tab")
+    raise AssertionError(f"The keyboard does not reach {name!r}:\n{page.text()}")
+
+
+def use(page, name):
+    """Wait for a button or a link, and press it with the keyboard."""
+    names = "[...document.querySelectorAll('a, button')].map(e => e.ariaLabel || e.innerText)"
+    page.wait(f"{names}.some(name => name.startsWith({json.dumps(name)}))", SOON_S)
+    tab_to(page, name)
+    page.press("Enter")
+
+
+def fill(page, **fields):
+    for name, text in fields.items():
+        tab_to(page, name)
+        page.press("a", "Control")
+        page.write(text)
+
+
+def look_at(page):
+    """Check what holds for every page, at both widths and in both colours."""
+    for width, scheme in ((400, "dark"), (1400, "light")):
+        page.resize(width, 900)
+        page.prefer(color_scheme=scheme)
+        assert page.js(CONTRAST) == []
+        assert page.js("document.documentElement.scrollWidth") == width
+        assert page.js(DIALOG_FITS)
+    assert (nameless(page, 1), no_markup(page)) == ([], True)
+    assert [error for error in page.errors if "Failed to load resource" not in error] == []
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_deleted_folder_comes_back(node, browser):
+    owner = await Owner(node, BUCKET).begin()
+    await owner.keep_versions()
+    for name in NAMES:
+        await owner.file("PUT", FOLDER + name, name.encode())
+    page = owner.open(browser, f"files/{owner.bucket}/")
+    page.wait_for_text("Restore files…", SOON_S)
+    tab_to(page, "Select <img")
+    page.press("Delete")
+    page.wait_for_text("you can restore them afterwards")
+    use(page, "Delete")
+    page.wait_for_text("Deleted 3 files", SOON_S)
+    use(page, "Restore <img")
+    page.wait_for_text("3 files will come back.", SOON_S)
+    look_at(page)
+    page.press("Enter")
+    page.wait_for_text("Restored 3 files.", SOON_S)
+    page.wait("!document.querySelector('.deleted')", SOON_S)
+    for name in NAMES:
+        assert await owner.file("GET", FOLDER + name) == name.encode()
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, browser):
+    owner, name = await Owner(node, "texts").begin(), FOLDER[:-1]
+    await owner.file("PUT", name, b"<img src=x> first")
+    await owner.keep_versions()
+    await owner.file("DELETE", name)
+    page = owner.open(browser, "files/texts/")
+    page.wait_for_text("Deleted here: 1", SOON_S)
+    use(page, "<img")
+    page.wait_for_text("This file is deleted.", SOON_S)
+    use(page, "Open the version")
+    page.wait_for_text("<img src=x> first", SOON_S)
+    look_at(page)
+    use(page, "Restore the version")
+    page.wait("document.querySelectorAll('.history li').length === 3", SOON_S)
+    page.wait("document.querySelectorAll('.holders i:not(.none)').length === 1", SOON_S)
+    assert await owner.file("GET", name) == b"<img src=x> first"
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_each_setting_says_what_it_does_and_does_it(node, browser):
+    owner = await Owner(node, f"{BUCKET}2").begin()
+    page = owner.open(browser, f"files/{owner.bucket}/")
+    use(page, "Settings")
+    for setting, fields, effect, state in (
+        ("Expiry", {"prefix": FOLDER[:28], "days": "7"}, "Nobody can bring", "7 days after they"),
+        ("Old versions", {"days": "14"}, "its own first version", "removed after 14 days"),
+        ("Size limit", {"most": "1.5"}, "None is deleted.", "At most 1.5 GB"),
+        ("Other web sites", {"site": "https://Example.com/a"}, "They stay", "may send GET"),
+        ("Encryption", {}, "They stay as they are.", "New files are encrypted"),
+        ("Public access", None, "public at once, also their old", "Anybody with the address"),
+    ):
+        use(page, f"{setting}:")
+        page.wait("document.querySelector('dialog[open]')")
+        if fields is None:
+            page.press("ArrowDown")
+        fill(page, **(fields or {}))
+        page.wait_for_text(effect, SOON_S)
+        if setting == "Expiry":
+            look_at(page)
+        tab_to(page, "Cancel")
+        page.press("Tab")
+        page.press("Enter")
+        page.wait("!document.querySelector('dialog[open]')", SOON_S)
+        page.wait_for_text(state, SOON_S)
+    look_at(page)
+    told = (await owner.ask("GET", "/settings")).json() | (await owner.ask("GET", "")).json()
+    assert told["expiry"] == [{"prefix": FOLDER[:28], "days": 7}]
+    assert (told["versioning"], told["old_versions"]["days"]) == ("on", 14)
+    assert (told["max_bytes"], told["public"], told["encryption"]) == (1.5e9, "read", True)
+    assert told["cors"][0]["origins"] == ["https://example.com"]
+    use(page, "Remove the rule for <img")
+    use(page, "Remove it")
+    page.wait_for_text("Files stay until somebody deletes them", SOON_S)
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_one_login_shows_the_cluster_and_the_files(node, browser):
+    key_id, secret = await make_key(node, "both", "read")
+    await make_key(node, "foreign")
+    page = browser.open(f"{node['n1'].url}/")
+    for name, word, why in (
+        ("nonsense", "x", "the cluster has no such key"),
+        (key_id, "x", "the secret does not belong to it"),
+        (key_id, "“x”", "it has a character"),
+    ):
+        log_in(page, name, word)
+        page.wait_for_text(f"The access key is wrong: {why}", SOON_S)
+    fill(page, password=secret, token=TOKEN)
+    page.press("Enter")
+    page.wait_for_text("All is well.", SOON_S)
+    page.go(f"{node['n1'].url}/?again#/files/both/a.svg")
+    page.wait("document.querySelector('.preview')?.naturalWidth === 40", SOON_S)
+    page.wait("document.querySelector('.file-ring')", SOON_S)
+    page.js("location.hash = '#/files/foreign/'")
+    use(page, "Let my key use it")
+    use(page, "Allow it")
+    page.wait("document.querySelector('[data-name=\"a.svg\"]')", SOON_S)
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_admin_adds_a_key_and_stays_logged_in_if_it_is_wrong(node, browser):
+    key_id, secret = await make_key(node, "later", "read")
+    page = browser.open(f"{node['n1'].url}/#/files/later/")
+    log_in(page, "admin", TOKEN)
+    use(page, "Add an access key")
+    fill(page, username=key_id, password="wrong")
+    page.press("Enter")
+    page.wait_for_text("The access key is wrong", SOON_S)
+    fill(page, password=secret)
+    page.press("Enter")
+    page.wait("document.querySelector('[data-name=\"a.svg\"]')", SOON_S)
+    assert "Keys" in page.text("header nav")
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_command_lists_versions_and_restores(node, monkeypatch, tmp_path):
+    owner = await Owner(node, "shell").begin()
+    for name, value in {"XDG_STATE_HOME": tmp_path, "DYNAMO_KEY": ".".join(owner.key)}.items():
+        monkeypatch.setenv(name, str(value))
+
+    def run(line, code=0):
+        result = run_command(*line.split(), url=node["n1"].url)
+        assert result.exit_code == code, result.output
+        return " ".join(result.output.split())
+
+    assert "--versioning on" in run("restore shell/a.svg", 2)
+    assert "--conflicts latest" in run("bucket set shell --versioning on", 1)
+    run("bucket set shell --versioning on --keep-old 30d --conflicts latest")
+    assert (await owner.ask("GET", "/settings")).json()["old_versions"]["days"] == 30
+    for body in (b"1", b"22"):
+        await owner.file("PUT", "dir/f", body)
+    run("rm -r --yes shell/dir/")
+    assert "shell/dir/" in run("versions shell/")
+    assert "end its name with a slash" in run("restore shell/dir", 3)
+    assert "Would restore: 1 file." in run("restore shell/dir/ --dry-run")
+    assert "Restored: 1 file." in run("restore shell/dir/")
+    assert "has it 2 B" in run("where shell/dir/f")
+    first = json.loads(run("versions shell/dir/f --json"))["versions"][-1]
+    assert f"{first['id']} " in run("versions shell/dir/f")
+    run(f"cp shell/dir/f {tmp_path}/old --version {first['id']}")
+    assert (tmp_path / "old").read_bytes() == b"1"
+    run(f"restore shell/dir/ --as-of {first['modified']}")
+    assert await owner.file("GET", "dir/f") == b"1"
+    assert "is no time" in run("restore shell/dir/ --as-of soon", 2)
