@@ -5,6 +5,7 @@ import {clusterRing} from "./cluster_ring.js";
 import {happenedList} from "./happened.js";
 import {headline} from "./headline.js";
 import {nodesTable} from "./nodes_table.js";
+import {roomCard} from "./room.js";
 import {traffic} from "./traffic.js";
 
 export const title = "Cluster";
@@ -15,7 +16,7 @@ export function show() {
     <div class="cluster-page">
       ${clusterRing()}
       <div class="column">
-        ${traffic()}${nodesTable()}
+        ${traffic()}${nodesTable()}${roomCard()}
         <section class="card" aria-labelledby="happened-title">
           <div class="card-head"><h2 id="happened-title">What happened</h2><a href="#/activity">all</a></div>
           ${happenedList(cluster.happened.slice(0, HAPPENED))}

@@ -60,4 +60,4 @@ def show(browser: Browser, serve: Callable[[MadeUpCluster], ConsoleServer]) -> I
 
 def is_expected(error: str) -> bool:
     """Return True for an error that the browser reports and that the page handles."""
-    return "/demo/state" in error or "ERR_" in error or "status of 503" in error
+    return any(part in error for part in ("/demo/state", "/v1/room", "ERR_", "status of 503"))

@@ -52,6 +52,7 @@ SHOWN_S = 2.0
 """The page shows a death this soon after its node has noticed it."""
 
 PAGE_BYTES_MAX = 60_000
+RING_MS_MAX = 3000
 
 
 @pytest_twisted.async_yield_fixture(scope="module")
@@ -296,6 +297,19 @@ async def test_every_background_task_has_a_name_for_people(files: Files) -> None
     files.page.wait("document.querySelectorAll('.work th[scope=row]').length > 9", SOON_S)
     names = "[...document.querySelectorAll('.work th[scope=row]')].map(name => name.innerText)"
     assert [name for name in files.page.js(names) if " " not in name] == []
+
+
+def test_on_a_slow_line_the_first_page_shows_the_ring_soon(
+    cluster: Cluster, browser: Browser
+) -> None:
+    page = browser.open("about:blank")
+    line = {"latency": 100, "downloadThroughput": 125_000, "uploadThroughput": 125_000}
+    page.call("Network.emulateNetworkConditions", offline=False, **line)
+    page.go(f"{cluster['n1'].url}/")
+    shown_ms = page.wait("document.querySelector('.ring .place') && performance.now()", SOON_S)
+    print(f"The ring was there after {shown_ms:.0f} ms.")
+    assert shown_ms < RING_MS_MAX
+    page.close()
 
 
 # The rest kills nodes, so it comes last.
