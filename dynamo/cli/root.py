@@ -13,7 +13,7 @@ from dynamo.cli.verb_names import no_such_verb
 
 SECTIONS = {
     "Look": ("status", "doctor", "watch", "where"),
-    "Files": ("ls", "cp", "rm", "link", "bucket", "connect"),
+    "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Access": ("login", "key"),
     "Nodes": ("init", "invite", "expand", "ring", "wait", "unit", "demo"),
     "Shell": ("completion",),

@@ -24,7 +24,6 @@ export function roomCard() {
   const isKnown = told?.used != null && told.fits != null;
   const why = error?.message ?? (told ? "The node does not know the room yet." : "Loading…");
   return html`<section class="card room" aria-labelledby="room-title">
-    <link rel="stylesheet" href="console/room.css">
     <div class="card-head"><h2 id="room-title">Room</h2>${isKnown ? outlook() : nothing}</div>
     ${isKnown ? html`${usage()}<div class="room-parts">${buckets()}${growth()}</div>` : html`<p class="dim">${why}</p>`}
   </section>`;

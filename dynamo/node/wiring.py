@@ -17,6 +17,9 @@ from dynamo.api.access.credentials import Credentials
 from dynamo.api.access.gate import Gate, find_file
 from dynamo.api.access.keys_api import KeysApi
 from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
+from dynamo.api.buckets.restore_api import RestoreApi
+from dynamo.api.buckets.settings_api import SettingsApi
+from dynamo.api.buckets.versions_api import VersionsApi
 from dynamo.api.console_api import ConsoleApi
 from dynamo.api.events.cluster_watch import ClusterWatch
 from dynamo.api.events.event_feed import EventFeed
@@ -265,6 +268,9 @@ def build_apis(
     return (
         FormsApi(coordinator, partial(status, view)).app,
         ObjectsApi(coordinator).app,
+        VersionsApi(coordinator).app,
+        RestoreApi(coordinator, agreed_clock).app,
+        SettingsApi(coordinator).app,
         operating.app,
         keys_api.app,
         AccessApi(keys_api.describe, s3, config.cluster.name, partial(_addresses, view)).app,

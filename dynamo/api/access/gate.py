@@ -306,7 +306,7 @@ class LimitedAccess(RequestAccess):
             return bool(self._s3_action) or self._client.kind == "key"
         tags, name = {} if stored is None else stored.tags, self._name(action)
         # To learn that a file is missing is like a listing with its name as the prefix.
-        prefix = key if action == "ListBucket" else None
+        prefix = key if action in ("ListBucket", "ListBucketVersions") else None
         return is_allowed(
             self._gate.table,
             Access(

@@ -18,6 +18,8 @@ Need = (
         "own bucket",  # also the admin
         "DeleteBucket",  # also the admin
         "DeleteObject",
+        "ListBucketVersions",
+        "GetLifecycleConfiguration",  # also the admin
         "form",  # the handler checks, because the form has the names
         "identity",  # everybody, but a credential must be right
     ]
@@ -52,6 +54,11 @@ NEEDS: dict[tuple[str, str], Need] = {
     ("GET", "/v1/buckets/<bucket>/objects/<rest:key>"): "read",
     ("PUT", "/v1/buckets/<bucket>/objects/<rest:key>"): "write",
     ("DELETE", "/v1/buckets/<bucket>/objects/<rest:key>"): "DeleteObject",
+    ("GET", "/v1/buckets/<bucket>/versions/<rest:key>"): "ListBucketVersions",
+    ("GET", "/v1/buckets/<bucket>/deleted"): "ListBucketVersions",
+    ("POST", "/v1/buckets/<bucket>/restore"): "any key",  # The body names the files.
+    ("GET", "/v1/buckets/<bucket>/settings"): "GetLifecycleConfiguration",
+    ("PUT", "/v1/buckets/<bucket>/settings"): "any key",  # The body names the settings.
     ("GET", "/v1/buckets/<bucket>/keys"): "own bucket",
     ("PUT", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",
     ("DELETE", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",

@@ -10,13 +10,15 @@ import click
 from dynamo.cli.failure import Failure
 from dynamo.cli.node_client import quoted
 from dynamo.cli.places import STORED_PATH
-from dynamo.cli.quantities import COUNT, SIZE
+from dynamo.cli.quantities import COUNT, DURATION, SIZE
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import print_table
 from dynamo.cli.verb_names import GroupWithOtherNames
 from dynamo.cli.words import MISSING, moment, number, plural, printable, size
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
+
+DAY_S = 24 * 60 * 60
 
 DEFAULT = "default"
 """The word that gives a property the cluster's default again."""
@@ -84,6 +86,26 @@ def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
     return verb
 
 
+def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the options about old versions."""
+    for option in (
+        click.option(
+            "--keep-old",
+            type=Word(DURATION, "always"),
+            metavar="TIME",
+            help="Remove old versions so long after they were replaced or deleted, such as 30d. "
+            "`always` keeps them.",
+        ),
+        click.option(
+            "--versioning",
+            type=click.Choice(["on", "off"]),
+            help="Keep the old version when a file is replaced or deleted. `off` removes none.",
+        ),
+    ):
+        verb = option(verb)
+    return verb
+
+
 @click.group(cls=GroupWithOtherNames)
 def command() -> None:
     """Make, change, delete and list buckets."""
@@ -92,6 +114,7 @@ def command() -> None:
 @command.command("make")
 @click.argument("name")
 @with_properties
+@with_versioning
 @with_cluster
 def make(session: Session, name: str, **properties: Any) -> None:
     """Make a bucket."""
@@ -101,25 +124,53 @@ def make(session: Session, name: str, **properties: Any) -> None:
         raise Failure(
             f"There is a bucket {printable(name)} already. `dynamo bucket set` changes it."
         )
-    session.print_or_say(
-        client.ask("PUT", path, body=_given(properties)), f"Bucket {printable(name)} is there."
-    )
+    settings = _take_settings(properties)
+    if settings.get("versioning") == "on":
+        properties["conflicts"] = properties["conflicts"] or "latest"
+    answer = client.ask("PUT", path, body=_given(properties))
+    if settings:
+        client.ask("PUT", f"{path}/settings", body=settings)
+    session.print_or_say(answer, f"Bucket {printable(name)} is there.")
 
 
 @command.command("set")
 @click.argument("name", type=STORED_PATH)
 @with_properties
+@with_versioning
 @with_cluster
 def change(session: Session, name: str, **properties: Any) -> None:
     """Change properties of a bucket. Those that are not given stay as they are."""
+    settings = _take_settings(properties)
     client, path, given = session.client(), _path(name), _given(properties)
-    if not given:
+    if not given and not settings:
         raise click.UsageError("Say what to change, such as --n 3.")
     # Nodes of earlier releases give the default to each property that a request leaves out.
     now = client.ask("GET", path).json()
     kept = {key: now[key] for key in PROPERTIES if now.get(key) is not None}
-    answer = client.ask("PUT", path, body=kept | given)
+    if settings.get("versioning") == "on" and (kept | given)["conflicts"] != "latest":
+        raise Failure(
+            "The bucket keeps both versions if two clients write a file at once. With versioning "
+            "the newest one counts, and of a file that has two now only the newest stays. If you "
+            "agree, add --conflicts latest."
+        )
+    if given:
+        answer = client.ask("PUT", path, body=kept | given)
+    if settings:
+        answer = client.ask("PUT", f"{path}/settings", body=settings)
     session.print_or_say(answer, f"Bucket {printable(name)} is changed.")
+
+
+def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
+    """Take the options about old versions out of `options`, and return them as settings."""
+    versioning, keep_s = options.pop("versioning"), options.pop("keep_old")
+    settings = {} if versioning is None else {"versioning": versioning}
+    if keep_s == "always":
+        settings["old_versions"] = None
+    elif keep_s is not None:
+        if keep_s % DAY_S:
+            raise click.UsageError("--keep-old takes whole days, such as 30d or 4w.")
+        settings["old_versions"] = {"days": keep_s // DAY_S}
+    return settings
 
 
 @command.command("rm")

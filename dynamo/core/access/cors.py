@@ -13,6 +13,9 @@ import msgspec
 
 from dynamo.core.access.patterns import matches_pattern
 
+CORS = "cors"
+"""Name of the bucket's document with the rules."""
+
 METHODS = ("GET", "PUT", "HEAD", "POST", "DELETE")
 RULES_MAX = 100
 

@@ -18,6 +18,7 @@ from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answ
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request_head import FIELDS_MAX
 from dynamo.core.access.cors import (
+    CORS,
     METHODS,
     RULES_MAX,
     CorsRule,
@@ -26,9 +27,6 @@ from dynamo.core.access.cors import (
     find_rule,
 )
 from dynamo.errors import NoSuchBucket
-
-CORS = "cors"
-"""Name of the bucket's document with the rules."""
 
 ID_MAX = 255
 _BODY_BYTES_MAX = 64 * 1024
