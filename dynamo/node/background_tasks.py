@@ -117,7 +117,9 @@ class BackgroundTasks:
     def _build_moves(self, parts: NodeParts, context: RepairContext) -> None:
         """Build the tasks that bring partitions to their owners, and take them from others."""
         view, reactor, copies_of = parts.view, parts.reactor, parts.merkle_index.copies_of
-        take_over = partial(ProposalTakeOver, view, parts.acceptor, copies_of, reactor)
+        take_over = partial(
+            ProposalTakeOver, view, parts.acceptor, copies_of, reactor, parts.wall_ms
+        )
         self._spreading_votes = take_over()
         puller = PartitionPuller(context, parts.refilling, reactor, take_over())
         self.disk_recovery = DiskRecovery(puller, parts.node_state)

@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.core.versions.ballots import AHEAD
+from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.proposals import Proposal
 from dynamo.errors import (
     DynamoError,
@@ -56,6 +57,7 @@ class ProposalTakeOver:
     """Returns how many owners a key has, for the id of its bucket."""
 
     clock: IReactorTime
+    wall_ms: Callable[[], int]
     sources: set[str] = attrs.field(factory=set)
 
     def begin_anew(self) -> None:
@@ -75,7 +77,8 @@ class ProposalTakeOver:
         highest, failed = await _ask_each(asked, self._highest_of)
         ballot = max(highest.values(), default=0)
         if ballot > 0:
-            ballot += AHEAD
+            # Ballots rise with the time, and one may still be on its way to the sources.
+            ballot = max(ballot, self.wall_ms() << LOGICAL_BITS) + AHEAD
             await self.acceptor.promise_all(ballot)
             using = [name for name, number in highest.items() if number != NO_BALLOTS]
             failed |= (await _ask_each(using, lambda name: self._copy(name, ballot)))[1]
