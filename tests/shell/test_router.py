@@ -8,8 +8,7 @@ from hypothesis import strategies as st
 from werkzeug import exceptions
 from werkzeug.routing import Map, Rule
 
-from dynamo.api.server.router import FastRoutes
-from dynamo.api.server.site import Rest
+from dynamo.api.server.router import FastRoutes, Rest
 
 RULES = [
     ("/v1/buckets", ["GET"]),

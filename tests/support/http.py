@@ -121,8 +121,8 @@ class Client:
 
     def _settle(self) -> None:
         """Let the channel handle all pipelined requests that are due."""
-        while self.channel._pump_due:
-            self.channel._pump_now()
+        while self.channel._is_next_request_due:
+            self.channel._next_request_now()
 
     def expects(self, data: bytes) -> None:
         """Remember the methods of the requests in `data`, because answers to HEAD have no body."""

@@ -5,7 +5,8 @@ announced length, or with its last chunk in chunked coding (RFC 9112 §7.1).
 
 `ChunkedBody` decodes that coding. A client may send one byte in each chunk. `twisted.web` needs
 50 ms for 64 KiB of such chunks, and the node answers nobody else meanwhile. This decoder needs a
-fifth of that time.
+fifth of that time. httptools is faster still, but it does not tell where a body ends and the next
+request begins, nor how large a chunk is announced, and it refuses spaces that RFC 9112 allows.
 
 `Deadline` is the only timer of a connection, because a connection waits for one thing at a time.
 """

@@ -10,8 +10,8 @@ replaces how requests are received:
   body is read and discarded, up to a limit. A connection closed with unread data would be reset,
   and the client could lose the response.
 - Whenever this node waits for the client, a deadline runs.
-- One turn of the reactor starts at most one request of a connection, and none while the client does
-  not read its responses.
+- Requests that a client sends without waiting for responses (pipelining, RFC 9112 §9.3.2) wait in a
+  buffer. One turn of the reactor starts at most one, and none while the client does not read.
 - All bytes that the connection holds count in the memory budget of its port
   (`dynamo.coordinator.memory_budget`).
 
@@ -24,24 +24,22 @@ A connection passes through these states:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 from twisted.internet.interfaces import IHalfCloseableProtocol, ITCPTransport
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.api.server import request_head as heads
-from dynamo.api.server.body_framing import Framing
+from dynamo.api.server.body_framing import Deadline, Framing
 from dynamo.api.server.connections import STALLED_S
+from dynamo.api.server.port import Port
 from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete
-from dynamo.api.server.request_channel import BODY, CLOSED, DRAIN, HEAD, WAIT, RequestChannel
 from dynamo.api.server.request_head import RequestHead
-from dynamo.api.server.response_channel import TRANSFER_BYTES
+from dynamo.api.server.response_channel import FRESH_S, TRANSFER_BYTES, ResponseChannel
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
-
-if TYPE_CHECKING:
-    from dynamo.api.server.site import Site
 
 COLLECT_MAX = 64 * 1024
 """Bytes of the largest body that is collected before the handler runs."""
@@ -58,29 +56,58 @@ COSTLY_S = 0.003
 PROGRESS_BYTES = 1024
 """A client must send this many bytes of a body to count as making progress."""
 
+PIPELINED_MAX = 16 * 1024
+"""If more bytes than this wait behind the current request, the client is paused."""
+
+HEAD, BODY, WAIT, DRAIN, CLOSED = range(5)
+"""The states of a connection, which the module's docstring shows."""
+
+
+Audit = Callable[[Request], None]
+"""A callback for each request that was answered."""
+
 
 @implementer(IHalfCloseableProtocol)
-class Channel(RequestChannel):
-    """The server's side of one TCP connection to a client or another node."""
+class Channel(ResponseChannel):
+    """The server's side of one TCP connection to a client or another node.
 
-    def __init__(self, site: Site) -> None:
-        super().__init__(site)
+    It calls `serve` with each request when the handler can begin.
+    """
+
+    def __init__(self, port: Port, serve: Callable[[Request], None], audit: Audit | None) -> None:
+        super().__init__(port)
+        self._serve, self._audit = serve, audit
+        self._state = HEAD
+        self._deadline = Deadline(port.reactor, self._act_on_deadline)
+        self._buffer = b""
+        """Bytes that belong to no request yet."""
+        self._partial: heads.Partial | None = None
+        """A head that has arrived in part."""
+        self._is_next_request_due = False
+        self._end_of_input = False
+        self._sender_paused = False
+        self._reading = True
+        self._awaits_turn = False
+        """True if this client waits for its turn, because its last bytes took long to decode."""
+        self.counted = 0
+        """Bytes of this connection that are counted in the port's memory budget."""
+        self._body_bytes = 0
+        self._waiting_since = self._progressed_at = 0.0
+        """Times when this node began to wait for the client, and when the client made progress."""
         self._request: Request | None = None
         self._collected: list[bytes] | None = None
         """The pieces of a small body until it is complete, None if the body is streamed."""
         self._framing: Framing | None = None
-        self._uninvited = False
+        self._awaits_continue = False
         """True if the client waits for "100 Continue" before it sends the body."""
         self._is_last = False
         """True if the connection is to be closed after the next response."""
         self._drained = 0
-        self._came = 0
+        self._unnoted_bytes = 0
         """Bytes of the body since the client last counted as making progress."""
         self.key_id = ""
         """The access key that the client has proved, for `Connections`."""
         self._is_secure = False
-        self.guest = False
-        """True if the connection is one too many, and may only ask for the node's health."""
 
     # Events from the transport.
 
@@ -95,36 +122,28 @@ class Channel(RequestChannel):
         return self._is_secure
 
     def dataReceived(self, data: bytes) -> None:
-        seconds = self.site.reactor.seconds
-        began = seconds()
-        self._receive(data)
-        if seconds() - began > COSTLY_S and not self.site.for_peers:
-            self._rest()
-
-    def _receive(self, data: bytes) -> None:
-        state = self._state
-        if state is HEAD:
-            if self._partial is not None:
-                self._more_of_head(self._partial, data)
-            elif self._buffer:
-                # Earlier requests in the buffer come first, each in its own turn of the reactor.
-                self._wait_in_line(data)
-            else:
-                self._buffer = data
-                self._pump()
-        elif state is BODY:
-            self._deadline.expire_in(self.site.silence)
-            self._body_data(data)
-        elif state is WAIT:
+        began, state = self.site.reactor.seconds(), self._state
+        if state is HEAD and self._partial is not None:
+            self._more_of_head(self._partial, data)
+        elif state is HEAD and not self._buffer:
+            self._buffer = data
+            if not self.blocked:
+                self._take_head()
+        elif state is HEAD or state is WAIT:
+            # Earlier requests come first, each in its own turn of the reactor.
             self._wait_in_line(data)
+        elif state is BODY:
+            self._body_data(data)
         elif state is DRAIN:
             self._drain(data)
+        if self.site.reactor.seconds() - began > COSTLY_S and not self.site.for_peers:
+            self._let_others_go_first()
 
     def readConnectionLost(self) -> None:
         """Handle the end of the client's data. The client may still read the response."""
         self._end_of_input = True
-        if self._state is HEAD and not self._pump_due:
-            self._pump()
+        if self._state is HEAD and not self._is_next_request_due:
+            self._next_request()
         elif self._state is BODY:
             self._break_body(incomplete())
         elif self._state is DRAIN:
@@ -146,11 +165,11 @@ class Channel(RequestChannel):
 
     def blocked_changed(self) -> None:
         """Act on a client that has stopped reading its responses, or has begun to read again."""
-        self._asked = self._went_on = self.site.reactor.seconds()
+        self._waiting_since = self._progressed_at = self.site.reactor.seconds()
         self._count()
         if self._state is HEAD:
             if not self.blocked and (self._buffer or self._end_of_input):
-                self._pump_soon()
+                self._next_request_soon()
         elif self._state is WAIT:
             if self.blocked:
                 self._deadline.expire_in(self.site.idle)
@@ -170,7 +189,13 @@ class Channel(RequestChannel):
         return bool(self.persistent)
 
     def requestDone(self, request: Any) -> None:
-        """Continue after a response: with the next request, or by closing the connection."""
+        """Report a complete response. Then go on with the next request, or close."""
+        site = self.site
+        if site.observe is not None:
+            method, seconds = request.method.decode(), site.reactor.seconds() - request.started
+            site.observe(request.route or "none", method, request.code, seconds)
+        if self._audit is not None:
+            self._audit(request)
         self._request = None
         if self.counted:
             self._body_bytes = 0
@@ -185,9 +210,9 @@ class Channel(RequestChannel):
             if self.blocked or not self._reading:
                 self._sync_reading()
             if self._buffer:
-                self._pump_soon()
+                self._next_request_soon()
             elif self._end_of_input:
-                self._pump()
+                self._next_request()
         elif self._buffer:
             self._framing = None
             self._begin_drain()
@@ -209,9 +234,7 @@ class Channel(RequestChannel):
     def abort(self) -> None:
         """Break off the connection without sending the rest."""
         self._state = CLOSED
-        transport: Any = self.transport
-        transport.unregisterProducer()
-        transport.abortConnection()
+        super().abort()
 
     def loseConnection(self) -> None:
         """Close the connection after everything that was written has been sent."""
@@ -232,14 +255,85 @@ class Channel(RequestChannel):
         self._sync_reading()
 
     def invite_sender(self) -> None:
-        self._asked = self._went_on = self.site.reactor.seconds()
-        if self._uninvited:
-            self._uninvited = False
+        self._waiting_since = self._progressed_at = self.site.reactor.seconds()
+        if self._awaits_continue:
+            self._awaits_continue = False
             self.send(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def widen(self, wide: bool) -> None:
         crumbs = self._framing is not None and self._framing.in_crumbs
         self.read_at_once(TRANSFER_BYTES if wide and not crumbs else self.read_bytes)
+
+    # Heads.
+
+    def _next_request_soon(self) -> None:
+        """Look for the next request in a later turn, so that other clients have theirs first."""
+        if not self._is_next_request_due:
+            self._is_next_request_due = True
+            self.site.turns.run_later(self._next_request_now)
+
+    def _next_request_now(self) -> None:
+        self._is_next_request_due = False
+        self._next_request()
+
+    def _next_request(self) -> None:
+        """Start the next request if it has arrived and the client reads its responses."""
+        if self._state is not HEAD or self.blocked:
+            return
+        if self._buffer:
+            self._take_head()
+        if self._end_of_input and self._state is HEAD and not self._buffer:
+            if self._partial is not None:
+                self._refuse_bytes(heads.BadHead("The request ended inside its head."))
+            else:
+                self._close()
+
+    def _wait_in_line(self, data: bytes) -> None:
+        """Keep bytes that arrive while an earlier request is being handled."""
+        self._buffer += data
+        self._count()
+        if len(self._buffer) > PIPELINED_MAX:
+            self._sync_reading()
+
+    def _take_head(self) -> None:
+        """Start the request at the beginning of the buffer if its head is complete."""
+        buffer = self._buffer
+        if buffer[:2] == b"\r\n":
+            # Some clients send an extra empty line after a body (RFC 9112 §2.2).
+            buffer = buffer[2:]
+        end = buffer.find(heads.END, 0, heads.BYTES_MAX + len(heads.END))
+        if end < 0:
+            self._buffer = b""
+            if buffer:
+                self._partial = heads.Partial()
+                # The deadline is for the whole head. It does not move when more bytes arrive, so
+                # that a client cannot hold a connection by sending byte after byte (Slowloris).
+                self._waiting_since = self._progressed_at = self.site.reactor.seconds()
+                self._deadline.expire_in(self.site.silence)
+                self._more_of_head(self._partial, buffer)
+            return
+        self._buffer = buffer[end + len(heads.END) :]
+        if not self._reading:
+            self._sync_reading()
+        self._deadline.clear()
+        try:
+            head = heads.parse(buffer[:end])
+        except BadRequest as error:
+            self._refuse_bytes(error, buffer[:end])
+            return
+        self._begin(head)
+
+    def _more_of_head(self, partial: heads.Partial, data: bytes) -> None:
+        try:
+            complete = partial.feed(data)
+        except BadRequest as error:
+            self._refuse_bytes(error, bytes(partial.data))
+            return
+        if complete:
+            self._partial = None
+            self._buffer = bytes(partial.data)
+            self._take_head()
+        self._count()
 
     def _refuse_bytes(self, error: DynamoError, block: bytes = b"") -> None:
         """Send an error for bytes that are not a valid request, and close the connection.
@@ -258,8 +352,9 @@ class Channel(RequestChannel):
     def _begin(self, head: RequestHead) -> None:
         """Start a request whose head is complete. Run its handler now or when the body is here."""
         request = self._request = Request(self, head)
-        self.acknowledge_old_request()
-        self.persistent = head.keep_alive and not (self._is_last or self.site.closing)
+        if request.started - self._silent_at >= FRESH_S:
+            self.acknowledge_old_request()
+        self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
         length, buffer = head.length, self._buffer
         streamed = length is None or length > COLLECT_MAX or head.expects_continue
         if length is not None and len(buffer) >= length and (length == 0 or not streamed):
@@ -269,16 +364,16 @@ class Channel(RequestChannel):
             if length > COUNTED_MIN:
                 self._body_bytes = length
                 self._count()
-            request.process()
+            self._serve(request)
             return
         self._state = BODY
         self._buffer = b""
         self._body_bytes = STREAM_BYTES if streamed else length or 0
-        self._asked = self._went_on = self.site.reactor.seconds()
+        self._waiting_since = self._progressed_at = self.site.reactor.seconds()
         self._count()
         limit = self.site.body_limit
         self._framing = Framing(length, limit)
-        self._uninvited = head.expects_continue and not buffer
+        self._awaits_continue = head.expects_continue and not buffer
         self._collected = None
         if length is not None and length > limit:
             request.answer_error(TooLarge("body", limit))
@@ -287,17 +382,17 @@ class Channel(RequestChannel):
         else:
             self._collected = []
             self.read_at_once(COLLECT_MAX)
+        # Take the bytes that came with the head before the handler runs. They may be all.
         if self._state is BODY:
-            self._deadline.expire_in(self.site.silence)
-        if buffer:
-            # Take the bytes that came with the head before the handler runs. They may already be
-            # the whole body.
-            self._receive(buffer)
+            self._body_data(buffer)
+        elif self._state is DRAIN and buffer:
+            self._drain(buffer)
         if streamed and not request.finished:
-            request.process()
+            self._serve(request)
 
     def _body_data(self, data: bytes) -> None:
         """Add bytes to the body. If it is complete, keep what follows for the next request."""
+        self._deadline.expire_in(self.site.silence)
         framing, request = self._framing, self._request
         if framing is None or request is None:
             return
@@ -306,10 +401,10 @@ class Channel(RequestChannel):
         except (BadRequest, TooLarge) as error:
             self._break_body(error)
             return
-        self._came += len(piece)
-        if self._came >= PROGRESS_BYTES:
-            self._came = 0
-            self._went_on = self.site.reactor.seconds()
+        self._unnoted_bytes += len(piece)
+        if self._unnoted_bytes >= PROGRESS_BYTES:
+            self._unnoted_bytes = 0
+            self._progressed_at = self.site.reactor.seconds()
         if rest is not None:
             if self._collected is not None:
                 self.read_at_once(self.read_bytes)
@@ -324,7 +419,7 @@ class Channel(RequestChannel):
             if rest is not None:
                 request.body = BufferedBody(b"".join(self._collected))
                 self._collected = None
-                request.process()
+                self._serve(request)
         elif isinstance(request.body, StreamingBody):
             body = request.body
             if piece:
@@ -345,6 +440,54 @@ class Channel(RequestChannel):
         elif isinstance(request.body, StreamingBody):
             request.body.fail(error)
 
+    # The memory and the time that the client takes.
+
+    def _count(self) -> None:
+        """Report to the memory budget how many bytes this connection holds."""
+        size = self._body_bytes + len(self._buffer) + (self.unsent if self.blocked else 0)
+        if self._partial is not None:
+            size += len(self._partial.data)
+        if size != self.counted:
+            change, self.counted = size - self.counted, size
+            self.site.budget.add(change)
+
+    def _forget_bytes(self) -> None:
+        self._buffer = b""
+        self._partial = None
+        self._body_bytes = 0
+        self._count()
+
+    def _sync_reading(self) -> None:
+        """Pause or resume reading from the client, depending on whether its bytes are wanted."""
+        if self._end_of_input or self._state is CLOSED:
+            return
+        state = self._state
+        wanted = not (
+            self._awaits_turn
+            or (state is BODY and self._sender_paused)
+            or (state in (WAIT, HEAD) and len(self._buffer) > PIPELINED_MAX)
+            or (state is HEAD and self.blocked)
+        )
+        if wanted is self._reading:
+            return
+        self._reading = wanted
+        transport: Any = self.transport
+        if wanted:
+            transport.resumeProducing()
+        else:
+            transport.pauseProducing()
+
+    def _let_others_go_first(self) -> None:
+        """Stop reading from this client until clients that cost less time have had their turn."""
+        if not self._awaits_turn:
+            self._awaits_turn = True
+            self._sync_reading()
+            self.site.turns.run_later(self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._awaits_turn = False
+        self._sync_reading()
+
     # Methods for `dynamo.api.server.connections`, for when memory or connections run short.
 
     def idle_since(self) -> float | None:
@@ -354,7 +497,7 @@ class Channel(RequestChannel):
         """
         if self._state in (DRAIN, CLOSED):
             # The client has got its response, unless that was sent just now.
-            unused = self.site.reactor.seconds() - self._went_on >= STALLED_S
+            unused = self.site.reactor.seconds() - self._progressed_at >= STALLED_S
         else:
             unused = self._state is HEAD and not self._buffer and self._partial is None
         return self._deadline.expire_at - self.site.idle if unused and not self.blocked else None
@@ -371,7 +514,7 @@ class Channel(RequestChannel):
             waits = self.blocked or self._partial is not None
         if not waits:
             return None
-        return self._asked if slow else self._went_on
+        return self._waiting_since if slow else self._progressed_at
 
     def give_up(self) -> None:
         """Give up on a client that stalls. If it is sending a request, answer `Overloaded`."""
@@ -389,7 +532,7 @@ class Channel(RequestChannel):
         self._state = DRAIN
         self.persistent = 0
         self._drained = 0
-        self._went_on = self.site.reactor.seconds()
+        self._progressed_at = self.site.reactor.seconds()
         if self._end_of_input:
             self._close()
             return
@@ -418,11 +561,11 @@ class Channel(RequestChannel):
         self._forget_bytes()
         transport: Any = self.transport
         transport.unregisterProducer()
-        self._went_on = self.site.reactor.seconds()
+        self._progressed_at = self.site.reactor.seconds()
         self._deadline.expire_in(self.site.idle)
         self.close_when_sent()
 
-    def _late(self) -> None:
+    def _act_on_deadline(self) -> None:
         """Act on a deadline that has passed. What is late depends on the state."""
         silence = BadRequest("request_timeout", "The rest of the request did not come in time.")
         if self._state is HEAD:

@@ -14,7 +14,8 @@ take a part for the whole. If the client disconnects, the handler is cancelled.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from functools import cached_property
+from typing import Any
 from urllib.parse import unquote_to_bytes
 
 import attrs
@@ -26,29 +27,17 @@ from twisted.web.server import Request as WebRequest
 
 from dynamo.api.server.access import EVERYTHING, RequestAccess
 from dynamo.api.server.errors import Answer, status_of
+from dynamo.api.server.port import NO_BODY
 from dynamo.api.server.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.api.server.request_head import RequestHead
-from dynamo.api.server.response_channel import FRESH_S
-from dynamo.errors import BadRequest, Overloaded
+from dynamo.api.server.response_channel import FRESH_S, ResponseChannel
 from dynamo.log import make_logger
-
-if TYPE_CHECKING:
-    from dynamo.api.server.channel import Channel
 
 _log = make_logger()
 
 NOTHING = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
 """Bytes that are written at once. Before the next bytes, the client must have room for them."""
-
-NO_BODY = frozenset((204, 304))
-"""Statuses whose responses have no body (RFC 9110 §6.4.1)."""
-
-ALWAYS = frozenset(
-    (b"/healthz", b"/readyz", b"/metrics", b"/v1/problems", b"/peer/hello", b"/peer/state")
-)
-"""Paths that are served even if the node is out of memory or connections. Operators and other nodes
-need them to see how the node is."""
 
 
 @attrs.frozen
@@ -96,7 +85,7 @@ class Request(WebRequest):
     """True if a client waits for this request. A handler sets it before it waits for anything. The
     response times of such requests decide how much background work may run."""
 
-    def __init__(self, channel: Channel, head: RequestHead) -> None:
+    def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
         # This does not call super().__init__(), which would build what the class docstring lists.
         # It only sets the attributes that inherited methods need.
         self.channel = channel
@@ -114,33 +103,25 @@ class Request(WebRequest):
         self.clientproto = b"HTTP/1.0" if head.http10 else b"HTTP/1.1"
         self.prepath = []
         self.postpath = []
-        self._request_headers: Headers | None = None
-        self._response_headers: Headers | None = None
-        self._args: dict[bytes, list[bytes]] | None = None
         self.started = self.begun = channel.site.reactor.seconds()
 
     # Attributes of `twisted.web.server.Request`, built at the first use.
 
-    @property
+    @cached_property
     def requestHeaders(self) -> Headers:  # type: ignore[override]
-        if self._request_headers is None:
-            self._request_headers = Headers({k: [v] for k, v in self.head.fields.items()})
-        return self._request_headers
+        return Headers({name: [value] for name, value in self.head.fields.items()})
 
-    @property
+    @cached_property
     def responseHeaders(self) -> Headers:  # type: ignore[override]
-        if self._response_headers is None:
-            self._response_headers = Headers()
-        return self._response_headers
+        return Headers()
 
-    @property
+    @cached_property
     def args(self) -> dict[bytes, list[bytes]]:  # type: ignore[override]
-        if self._args is None:
-            self._args = {}
-            for piece in filter(None, self.head.query.split(b"&")):
-                name, _, value = piece.replace(b"+", b" ").partition(b"=")
-                self._args.setdefault(unquote_to_bytes(name), []).append(unquote_to_bytes(value))
-        return self._args
+        found: dict[bytes, list[bytes]] = {}
+        for piece in filter(None, self.head.query.split(b"&")):
+            name, _, value = piece.replace(b"+", b" ").partition(b"=")
+            found.setdefault(unquote_to_bytes(name), []).append(unquote_to_bytes(value))
+        return found
 
     @property
     def client(self) -> IAddress:  # type: ignore[override]
@@ -233,13 +214,14 @@ class Request(WebRequest):
         assert not self.startedWriting, "a request is answered once"
         self.startedWriting = 1
         self.code = status
-        channel = self.channel
-        if self.foreground and type(self.body) is BufferedBody:
-            channel.site.report_wait(self.begun)
-        parts = [channel.site.status_line(status)]
+        site = self.site
+        if self.foreground and type(self.body) is BufferedBody and site.foreground is not None:
+            now = site.reactor.seconds()
+            site.foreground(now, now - self.begun)
+        parts = [site.status_line(status)]
         for name, value in (*headers, *self.more_headers):
             parts += (name, b": ", value, b"\r\n")
-        if not channel.stays_open():
+        if not self.channel.stays_open():
             parts.append(b"Connection: close\r\n")
         return parts
 
@@ -258,60 +240,37 @@ class Request(WebRequest):
 
     def finish(self) -> None:
         """End the response."""
-        if self._disconnected or self.finished:
-            return
-        self.site.report_answered(self)
-        super().finish()
+        if not (self._disconnected or self.finished):
+            super().finish()
 
-    # Running the handler.
-
-    def process(self) -> None:
-        """Check the request and run its handler.
-
-        The connection calls this when the handler can begin. A small body is complete by then, and
-        a large one is still arriving.
-        """
-        site, channel = self.site, self.channel
-        self.begun = site.reactor.seconds()
-        if channel.guest or site.budget.is_full:
-            if channel.guest:
-                channel.persistent = 0
-            if self.path not in ALWAYS:
-                site.budget.refused += not channel.guest
-                self.answer_error(Overloaded("table of connections" if channel.guest else "memory"))
-                return
-        try:
-            site.guard(self.head)
-        except BadRequest as error:
-            self.answer_error(error)
-        else:
-            site.router.render(self)
-
-    def answer_when_done(self, running: Deferred[Any]) -> None:
-        """Send the result of a handler that is still running, when it has one."""
-        self.running = running
-        running.addCallbacks(self.answer_result, self.answer_failure)
-        running.addErrback(self.answer_failure)
+    # The end of the handler.
 
     def answer_result(self, result: Any) -> None:
-        """Send what a handler returned: an `Answer`, text, bytes, or None if it sent all itself."""
+        """Send what a handler returned or raised.
+
+        That is an `Answer`, text, bytes, a `Failure`, or None if the handler has sent all itself.
+        """
         self.running = None
-        if self.finished or self._disconnected:
-            return
-        if type(result) is Answer:
-            self.answer(result)
-            return
-        if isinstance(result, str):
-            result = result.encode()
+        if isinstance(result, Failure):
+            self._answer_failure(result)
+        elif not (self.finished or self._disconnected):
+            try:
+                if type(result) is Answer:
+                    self.answer(result)
+                else:
+                    self._finish_with(result.encode() if isinstance(result, str) else result)
+            except Exception:
+                self._answer_failure(Failure())
+
+    def _finish_with(self, result: object) -> None:
         if isinstance(result, bytes):
             if not self.startedWriting:
                 self.setHeader(b"Content-Length", b"%d" % len(result))
             self.write(result)
         self.finish()
 
-    def answer_failure(self, failure: Failure) -> None:
+    def _answer_failure(self, failure: Failure) -> None:
         """Send the error that a handler raised. Log it if it is unexpected."""
-        self.running = None
         error = failure.value
         assert error is not None
         if status_of(error) is None and not self._disconnected:

@@ -30,12 +30,28 @@ HOST_BYTES_MAX = 515
 The S3 API looks for the node's name behind each dot. With thousands of dots this takes seconds."""
 END = b"\r\n\r\n"
 _BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
+_CLOSE = re.compile(rb"(?:^|,)\s*close\s*(?:,|$)", re.IGNORECASE)
 _URL = re.compile(rb"[^:/]+://(?P<host>[^/?]*)/?(?P<rest>.*)", re.DOTALL)
 _HOST = re.compile(
     rb"(?:\[[0-9A-Za-z:.%~_-]+\]|(?:[0-9A-Za-z._~!$&'()*+;=-]|%[0-9A-Fa-f]{2})*)(?::[0-9]*)?"
 )
 """Matches a host with an optional port, or nothing (RFC 3986 §3.2.2). A comma is not allowed,
 because it would mean that the request had two Host headers."""
+
+BAD_LINE = "The request line must have the form METHOD TARGET HTTP/1.1, without spaces in TARGET."
+BAD_LENGTH = "Content-Length must be one whole number of bytes."
+BAD_ENCODING = "The only supported Transfer-Encoding is chunked."
+REASONS = (
+    ("present with", "A request may have Content-Length or Transfer-Encoding, but not both."),
+    ("content-length", BAD_LENGTH),
+    ("transfer-encoding", BAD_ENCODING),
+    ("method", "The request must begin with a method in capitals, such as GET, and a space."),
+    ("url", "The path must begin with a slash. Percent-encode its control characters."),
+    ("after version", "The request line must end with CR LF, directly behind HTTP/1.1."),
+    ("expected (cr|lf)", "Each header line must end with CR LF, and have no other CR or LF."),
+    ("header|start line", "Each header must be one line, Name: value, without control characters."),
+)
+"""What the client is told, by the first pattern that is found in llhttp's complaint."""
 
 
 @attrs.define(slots=True, kw_only=True)
@@ -62,11 +78,8 @@ class RequestHead:
     keep_alive: bool
     """True if the connection may serve another request. With HTTP/1.0 it never does."""
 
-    @property
-    def expects_continue(self) -> bool:
-        """Return True if the client waits for "100 Continue" before it sends the body."""
-        expect = self.fields.get(b"expect")
-        return expect is not None and not self.http10 and expect.lower() == b"100-continue"
+    expects_continue: bool = False
+    """True if the client waits for "100 Continue" before it sends the body."""
 
 
 class BadHead(BadRequest):
@@ -80,6 +93,10 @@ class _Seen:
     """A collector for what the parser finds. The parser calls its `on_…` methods."""
 
     __slots__ = ("fields", "lines", "target")
+
+    # The parser looks for each of these. A name that is missing costs it an exception.
+    on_message_begin = on_headers_complete = on_message_complete = on_status = None
+    on_body = on_chunk_header = on_chunk_complete = None
 
     def __init__(self) -> None:
         self.target = b""
@@ -107,43 +124,51 @@ def parse(block: bytes) -> RequestHead:
 
     Raise `BadHead`, or another `BadRequest` if there are too many headers.
     """
-    seen, parser = _read(block + b"\r\n\r\n")
-    version = parser.get_http_version()
-    if not seen.target or not version.startswith("1."):
-        raise BadHead("The request line must have the form METHOD TARGET HTTP/1.1.")
-    host = seen.fields.get(b"host")
+    seen = _Seen()
+    parser = HttpRequestParser(seen)
+    if not block.isascii():
+        line, end, rest = block.partition(b"\r\n")
+        block = _escaped(line) + end + rest
+    _feed(parser, block + END)
+    target, fields, version = seen.target, seen.fields, parser.get_http_version()
+    if not target or not version.startswith("1."):
+        raise BadHead(BAD_LINE)
+    http10, host = version == "1.0", fields.get(b"host")
     if host is None:
-        if version != "1.0":
+        if not http10:
             raise BadHead("An HTTP/1.1 request needs a Host header.")
-    elif not _is_host(host):
+    elif len(host) > HOST_BYTES_MAX or not _is_host(host):
         raise BadHead("The Host header must be one host, with or without a port.")
-    if version == "1.0" and b"transfer-encoding" in seen.fields:
+    encoding = fields.get(b"transfer-encoding")
+    if encoding is not None and http10:
         raise BadHead("HTTP/1.0 has no transfer encodings.")
-    target = seen.target
+    if encoding is not None and encoding.lower() != b"chunked":
+        raise BadHead(BAD_ENCODING)
     if target[:1] != b"/" and (url := _URL.fullmatch(target)):
         # A client that takes this node for a proxy sends a full URL. Its host counts instead of the
         # Host header (RFC 9112 §3.2.2).
-        if not url["host"] or not _is_host(url["host"]):
+        if not 0 < len(url["host"]) <= HOST_BYTES_MAX or not _is_host(url["host"]):
             raise BadHead("The URL must have one host, with or without a port, and no user name.")
-        seen.fields[b"host"], target = url["host"], b"/" + url["rest"]
+        fields[b"host"], target = url["host"], b"/" + url["rest"]
+    try:
+        length = int(fields.get(b"content-length", 0)) if encoding is None else None
+    except ValueError:
+        raise BadHead(BAD_LENGTH) from None
     path, _, query = target.partition(b"?")
     return RequestHead(
         method=parser.get_method(),
         path=path,
         query=query,
-        http10=version == "1.0",
-        fields=seen.fields,
-        length=_length(seen.fields),
-        keep_alive=version != "1.0" and b"close" not in _words(seen.fields.get(b"connection")),
+        http10=http10,
+        fields=fields,
+        length=length,
+        keep_alive=not (http10 or _CLOSE.search(fields.get(b"connection", b""))),
+        expects_continue=not http10 and fields.get(b"expect", b"").lower() == b"100-continue",
     )
 
 
-def _is_host(value: bytes) -> bool:
-    return len(value) <= HOST_BYTES_MAX and _is_known_host(value)
-
-
 @lru_cache(maxsize=1024)
-def _is_known_host(value: bytes) -> bool:
+def _is_host(value: bytes) -> bool:
     """Check a Host header. Results are cached, because most requests name the same few hosts."""
     return _HOST.fullmatch(value) is not None
 
@@ -189,17 +214,6 @@ def target(block: bytes) -> bytes:
     return words[1] if len(words) > 1 and words[1].startswith(b"/") else b"/"
 
 
-def _read(data: bytes) -> tuple[_Seen, HttpRequestParser]:
-    """Parse a complete head. Return what was found, and the parser, which knows the method."""
-    if not data.isascii():
-        line, end, rest = data.partition(b"\r\n")
-        data = _escaped(line) + end + rest
-    seen = _Seen()
-    parser = HttpRequestParser(seen)
-    _feed(parser, data)
-    return seen, parser
-
-
 def _escaped(line: bytes) -> bytes:
     """Percent-encode the bytes of a request line that are not ASCII.
 
@@ -216,21 +230,5 @@ def _feed(parser: HttpRequestParser, data: bytes) -> None:
     except HttpParserError as error:
         if isinstance(error.__context__, BadRequest):
             raise error.__context__ from None  # `_Seen` has raised it
-        raise BadHead(f"This is not a valid HTTP/1.1 request: {error}.") from None
-
-
-def _words(value: bytes | None) -> list[bytes]:
-    return [] if value is None else [word.strip().lower() for word in value.split(b",")]
-
-
-def _length(fields: dict[bytes, bytes]) -> int | None:
-    """Return the announced length of the body in bytes, or None if the body is chunked."""
-    encoding = fields.get(b"transfer-encoding")
-    if encoding is not None:
-        if encoding.lower() != b"chunked":
-            raise BadHead("The only supported Transfer-Encoding is chunked.")
-        return None
-    try:
-        return int(fields.get(b"content-length", b"0"))
-    except ValueError:
-        raise BadHead("Content-Length is not a number.") from None
+        found = (reason for pattern, reason in REASONS if re.search(pattern, str(error).lower()))
+        raise BadHead(next(found, BAD_LINE)) from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
@@ -13,10 +13,8 @@ from twisted.internet.tcp import Connection
 from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
 
+from dynamo.api.server.port import Port
 from dynamo.replica.direct_write import write_now
-
-if TYPE_CHECKING:
-    from dynamo.api.server.site import Site
 
 TRANSFER_BYTES = 1024 * 1024
 """Bytes that one system call may send, or receive of a large body."""
@@ -57,10 +55,13 @@ def close_now(tcp: Connection) -> None:
 class ResponseChannel(HTTPChannel):
     """A connection that writes without delay, and is `blocked` while the client does not read."""
 
-    site: Site
+    site: Port
 
-    def __init__(self) -> None:
+    def __init__(self, port: Port) -> None:
         super().__init__()
+        self.site = port
+        self.guest = False
+        """True if the connection is one too many, and may only ask for the node's health."""
         self.blocked = False
         self.unsent = 0
         """Bytes of the last write that the kernel did not take."""
@@ -142,6 +143,16 @@ class ResponseChannel(HTTPChannel):
             number, value = socket.TCP_USER_TIMEOUT, int(seconds * 1000)
             self._tcp.socket.setsockopt(socket.IPPROTO_TCP, number, value)
 
+    def stays_open(self) -> bool:
+        """Return True if another request may follow on this connection."""
+        return bool(self.persistent)
+
+    def abort(self) -> None:
+        """Break off the connection without sending the rest."""
+        transport: Any = self.transport
+        transport.unregisterProducer()
+        transport.abortConnection()
+
     def close_when_sent(self) -> None:
         """Close the connection as soon as everything that was written has been sent.
 
@@ -161,21 +172,17 @@ class ResponseChannel(HTTPChannel):
             close_now(self._tcp)
 
     def acknowledge_old_request(self) -> None:
-        """If the current request may be old, acknowledge its packets now.
+        """Acknowledge the packets of a request that may be old, at once.
 
         Linux delays this by 40 ms. If the network held back a request until its client had gone,
         the end of the connection comes only after this acknowledgement.
         """
-        if self._is_request_fresh() or sys.platform != "linux":
+        if sys.platform != "linux":
             return
         handle = self._find_socket()
         if handle is not None:
             with suppress(OSError):
                 handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-
-    def _is_request_fresh(self, age: float = FRESH_S) -> bool:
-        fresh: bool = self.site.reactor.seconds() - self._silent_at < age
-        return fresh
 
     def _find_socket(self) -> Any:
         """Return the socket, or None if a test has none."""
@@ -193,7 +200,7 @@ class ResponseChannel(HTTPChannel):
         the connection together. The reactor delivers the request first, so this looks ahead into
         the kernel's buffer. A client that closes only its sending side also counts as gone.
         """
-        if self._is_request_fresh(age):
+        if self.site.reactor.seconds() - self._silent_at < age:
             return False
         handle = self._find_socket()
         if handle is None:
