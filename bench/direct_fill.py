@@ -30,8 +30,8 @@ from dynamo.core.versions.record import Record, make_draft
 from dynamo.sim.world.history import etag_of
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.storage.disk.lmdb import LmdbEngine
+from dynamo.storage.records.record_rows import decode
 from dynamo.storage.records.row_keys import BASE_BYTES
-from dynamo.storage.records.stored_rows import decode
 from tests.support.disk import build_records, now
 
 AT_ONCE = 1000

@@ -25,6 +25,7 @@ from dynamo.replica.key_locks import KeyLocks
 from dynamo.storage.disk.engine import Transaction
 from dynamo.storage.records import accounting, proposal_rows
 from dynamo.storage.records.accounting import CommitEffects
+from dynamo.storage.records.chunk_references import require_chunks
 from dynamo.storage.records.record_rows import load_owned
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire.control_messages import PeerReply, PeerRequest
@@ -111,8 +112,7 @@ class Acceptor:
         """Do all that a vote has to wait for. Raises `NotReady` if this node must not vote."""
         await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         await self._cover(ballot)
-        if self.records.must_load(*place, whole=False):
-            await self.records.load([place], whole=False)
+        await self.records.wait_until_loaded(*place)
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
         if self.has_forgotten or self.lacks_data(*place):
@@ -147,7 +147,8 @@ class Acceptor:
                 return decided
             if old is not None and old.ballot > proposal.ballot:
                 return old.ballot
-            records.require_chunks(effects, EMPTY if old is None else old.record, proposal.record)
+            before = EMPTY if old is None else old.record
+            require_chunks(records.chunks, effects, before, proposal.record)
             proposal_rows.put_proposal(txn, effects, old, proposal)
             return 0
 

@@ -18,7 +18,8 @@ from dynamo.core.ring.ring import position
 from dynamo.errors import BadRequest, NotReady
 from dynamo.storage.records.key_index import IndexEntry
 from dynamo.storage.records.merkle_index import MerkleIndex
-from dynamo.storage.records.record_store import CORRUPT_ROW, RecordStore
+from dynamo.storage.records.record_reader import CORRUPT_ROW
+from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.state.node_state import BucketTable
 from dynamo.wire import peer_messages
 from dynamo.wire.peer_messages import PeerReply, PeerRequest

@@ -25,9 +25,9 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.storage.records.record_store:RecordStore.store_for_other",
-                "if new.has_history():\n            hints.put_hint(",
-                "if False:\n            hints.put_hint(",
+                "dynamo.storage.records.record_jobs:hold",
+                "if new.has_history():\n        hints.put_hint(",
+                "if False:\n        hints.put_hint(",
             ),
         ),
     ),

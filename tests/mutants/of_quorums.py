@@ -73,7 +73,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.storage.records.record_store:RecordStore._find",
+                "dynamo.storage.records.record_reader:RecordReader.read",
                 "if self.hints.has_any():",
                 "if False:",
             ),

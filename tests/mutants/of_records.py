@@ -148,7 +148,7 @@ MUTANTS = (
         ("I3", "I5"),
         (
             Edit(
-                "dynamo.storage.records.hints:keep_record",
+                "dynamo.storage.records.record_rows:_write",
                 "    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))\n",
                 "    if new.versions:\n"
                 "        txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))\n"
@@ -164,7 +164,7 @@ MUTANTS = (
         ("I8", "I1"),
         (
             Edit(
-                "dynamo.storage.records.record_rows:write_version",
+                "dynamo.storage.records.record_jobs:write_version",
                 "stamp=max([stamp, signature.stamp + 1, *(v.stamp + 1 for v in known.versions)]),",
                 "stamp=stamp,",
             ),

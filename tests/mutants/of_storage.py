@@ -43,9 +43,9 @@ MUTANTS = (
         (
             Edit(
                 f"{COPIES}.merge_all",
-                "outcomes.append(self._merge(txn, effects, *one))",
+                "outcomes.append(self._merge(one, txn, effects))",
                 "outcomes.append("
-                "self._merge(txn, effects, *one) if one is not many[-1] else one[2])",
+                "self._merge(one, txn, effects) if one is not many[-1] else one[2])",
             ),
         ),
     ),
@@ -139,8 +139,8 @@ MUTANTS = (
         ("I1", "I6"),
         (
             Edit(
-                f"{COPIES}.require_chunks",
-                "if wanted:",
+                "dynamo.storage.records.chunk_references:require_chunks",
+                "if missing:",
                 "if False:",
             ),
         ),
@@ -163,7 +163,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.storage.records.stored_rows:require",
+                "dynamo.storage.records.record_rows:require",
                 "if kept.is_corrupt:",
                 "if False:",
             ),

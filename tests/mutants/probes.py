@@ -25,7 +25,7 @@ from dynamo.errors import (
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.storage.disk.chunks import digest_of
 from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.records import accounting, stored_rows
+from dynamo.storage.records import accounting, record_rows
 from dynamo.wire import row_codec
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
@@ -350,7 +350,7 @@ def _() -> bool:
 @probe("damage-is-not-found")
 def _() -> bool:
     return refuses(
-        lambda: stored_rows.require(stored_rows.StoredRecord(EMPTY, b"what is left"), b"k")
+        lambda: record_rows.require(record_rows.StoredRecord(EMPTY, b"what is left"), b"k")
     )
 
 

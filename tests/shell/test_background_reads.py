@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dynamo.coordinator.requests import RequestOptions
@@ -20,8 +20,8 @@ from dynamo.errors import QuorumNotMet
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.storage.disk.preloader import SLOW_S, Preloader
 from dynamo.storage.disk.worker_threads import run_here
-from dynamo.storage.records.background_reads import BackgroundReads
 from dynamo.storage.records.hints import HintStore
+from dynamo.storage.records.record_reader import RecordReader
 from dynamo.wire import peer_messages
 from tests.support.cluster import TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, record
@@ -190,6 +190,7 @@ def random_read(seed: int, *, from_disk: bool) -> tuple[object, float]:
 
 @settings(max_examples=examples(400), deadline=None)
 @given(seed=st.integers(0, 1 << 32))
+@example(seed=2281)  # The time is up before any other node answers.
 def test_with_any_faults_a_read_gives_the_same_result_at_the_same_time(seed: int) -> None:
     assert random_read(seed, from_disk=True) == random_read(seed, from_disk=False)
 
@@ -208,7 +209,7 @@ class SlowBodies(MemoryEngine):
         return False
 
 
-def read_slowly(engine: SlowBodies, missing: str) -> BackgroundReads:
+def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
     """Return the reads of an engine that has to wait for the pages of one table."""
     disk = Preloader(run_here, lambda: engine.time, lambda: engine.pages_read)
     disk.reads_until = engine.time + 1e9
@@ -225,7 +226,7 @@ def read_slowly(engine: SlowBodies, missing: str) -> BackgroundReads:
         return SimpleNamespace(get=get)
 
     engine.view = view  # type: ignore[method-assign]
-    return BackgroundReads(engine, disk, HintStore(view_of()))
+    return RecordReader(engine, disk, HintStore(view_of()), lambda bucket_id, key: None)
 
 
 @pytest.mark.parametrize("missing", ["records", "bodies"])
@@ -237,7 +238,7 @@ def test_a_slow_disk_is_noticed_by_the_reads_that_are_begun(missing: str) -> Non
     engine = SlowBodies(disk.engine.tables)
     reads = read_slowly(engine, missing)
     for _ in range(20):
-        begun = reads.begin(BUCKET_ID, b"k")
+        begun = reads.begin_read(BUCKET_ID, b"k")
         if begun is None:
             break
         assert begun.finish().versions[0].body == BODY
@@ -249,14 +250,15 @@ def test_nothing_is_begun_if_an_ordinary_read_is_as_good() -> None:
     disk.put(b"long", draft("1", BODY))
     disk.put(b"short", draft("2", b"body"))
     preloader = ReadDisk(run_here, lambda: 0.0)
-    reads = BackgroundReads(disk.engine, preloader, disk.records.hints)
-    assert reads.begin(BUCKET_ID, b"long") is not None
-    assert reads.begin(BUCKET_ID, b"short") is None
-    assert reads.begin(BUCKET_ID, b"absent") is None
+    reads = disk.records
+    reads.preloader = preloader
+    assert reads.begin_read(BUCKET_ID, b"long") is not None
+    assert reads.begin_read(BUCKET_ID, b"short") is None
+    assert reads.begin_read(BUCKET_ID, b"absent") is None
     preloader.is_needed = True
-    assert reads.begin(BUCKET_ID, b"long") is None
+    assert reads.begin_read(BUCKET_ID, b"long") is None
     preloader.is_needed, preloader.is_disk_read = False, False
-    assert reads.begin(BUCKET_ID, b"long") is None
+    assert reads.begin_read(BUCKET_ID, b"long") is None
     preloader.is_disk_read = True
     disk.hold("n2", b"other", record("3"))
-    assert reads.begin(BUCKET_ID, b"long") is None
+    assert reads.begin_read(BUCKET_ID, b"long") is None

@@ -17,8 +17,8 @@ from dynamo.storage.disk.lmdb import LmdbEngine
 from dynamo.storage.disk.worker_threads import run_here
 from dynamo.storage.records import bodies, row_keys
 from dynamo.storage.records.bodies import BODIES, HEAD_BYTES_MAX, INLINE_BYTES_MAX, PAGE_BYTES
+from dynamo.storage.records.record_reader import CORRUPT_ROW
 from dynamo.storage.records.record_rows import load_owned
-from dynamo.storage.records.record_store import CORRUPT_ROW
 from dynamo.storage.records.row_repair import RowRepair
 from dynamo.wire.row_codec import RECORD_ROWS, RowCodec
 from tests.support.disk import BUCKET_ID, Disk, draft, now

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dynamo.core.versions.record import EMPTY
 from dynamo.sim.world.memory_engine import Table
-from dynamo.storage.records.hints import COUNT_PREFIX, HintStore, put_held_record, target_id
+from dynamo.storage.records.hints import COUNT_PREFIX, HintStore, target_id
+from dynamo.storage.records.record_rows import HELD, put_record
 from dynamo.wire.row_codec import Hint
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 
@@ -153,7 +154,7 @@ def test_a_repaired_copy_without_content_is_dropped_with_its_hint() -> None:
     disk = Disk()
     disk.hold("n2", b"k", record("1"))
     disk.records.submit(
-        lambda txn, effects: put_held_record(txn, effects, BUCKET_ID, b"k", record("1"), EMPTY),
+        lambda txn, effects: put_record(txn, effects, HELD, BUCKET_ID, b"k", record("1"), EMPTY),
         frees_space=False,
     )
     drop(disk, "n2", hints(disk, "n2"))

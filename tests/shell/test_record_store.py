@@ -29,7 +29,7 @@ from dynamo.storage.records import accounting
 from dynamo.storage.records.accounting import CommitEffects
 from dynamo.storage.records.key_index import KeyIndex, index_row
 from dynamo.storage.records.purge import forget_bucket
-from dynamo.storage.records.record_rows import put_record
+from dynamo.storage.records.record_rows import RECORDS, put_record
 from dynamo.storage.records.recount import Recount
 from dynamo.wire.peer_messages import ChunksKeep, ChunksReply
 from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record
@@ -354,7 +354,7 @@ def test_a_failed_job_changes_neither_totals_nor_the_key_index() -> None:
         return held[-1][1]
 
     def fail_late(txn: Transaction, effects: CommitEffects) -> None:
-        put_record(txn, effects, BUCKET_ID, b"m", EMPTY, record("3"))
+        put_record(txn, effects, RECORDS, BUCKET_ID, b"m", EMPTY, record("3"))
         raise RuntimeError("after it has written")
 
     records.committer._run = hold

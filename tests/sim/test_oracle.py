@@ -20,7 +20,7 @@ from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
-from dynamo.storage.records.record_rows import load_owned, put_record
+from dynamo.storage.records.record_rows import RECORDS, load_owned, put_record
 from dynamo.storage.records.record_store import RecordStore
 from tests.support.simulated import pause_sweeps
 
@@ -144,7 +144,7 @@ def test_a_merge_that_forgets_the_old_record_is_found(monkeypatch: pytest.Monkey
     def merge(
         self: RecordStore, txn: Any, effects: Any, bucket: bytes, key: bytes, *new: Any
     ) -> Any:
-        put_record(txn, effects, bucket, key, load_owned(txn, bucket, key), new[0])
+        put_record(txn, effects, RECORDS, bucket, key, load_owned(txn, bucket, key), new[0])
         return new[0]
 
     monkeypatch.setattr(RecordStore, "_merge", merge)

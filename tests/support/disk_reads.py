@@ -18,7 +18,7 @@ def read_from_disk(cluster: TestCluster) -> TestCluster:
     """Let all nodes find bodies only on their disks."""
     for node in cluster.nodes.values():
         disk = ReadDisk(node._disk.run, lambda: 0.0)
-        node.records.preloader = node.records.background_reads.preloader = disk
+        node.records.preloader = disk
     return cluster
 
 

@@ -16,8 +16,8 @@ from dynamo.core.layout.data_requirements import Moving
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
 from dynamo.log import make_logger
 from dynamo.storage.records import row_keys
+from dynamo.storage.records.record_jobs import Merging
 from dynamo.storage.records.record_rows import RECORDS
-from dynamo.storage.records.record_store import Merging
 from dynamo.wire import peer_messages
 from dynamo.wire.row_codec import RECORD_ROWS
 

@@ -16,7 +16,7 @@ import attrs
 from dynamo.background.repair.corruption_repair import CorruptionRepair
 from dynamo.log import make_logger
 from dynamo.replica.delivery import other_members
-from dynamo.storage.records import row_keys, stored_rows
+from dynamo.storage.records import record_rows, row_keys
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.records.unused_chunks import set_aside_unused
 from dynamo.storage.state.node_state import REFILL
@@ -116,7 +116,7 @@ def _incomplete(records: RecordStore, bucket_id: bytes, start: bytes) -> tuple[l
     walk = row_keys.walk(records.engine.view(), "records", bucket_id, start)
     rows, keys = list(islice(walk, ROWS_AT_ONCE + 1)), []
     for key, data in rows[:ROWS_AT_ONCE]:
-        record = stored_rows.decode("records", row_keys.row(bucket_id, key), data).record
+        record = record_rows.decode("records", row_keys.row(bucket_id, key), data).record
         if records.missing_chunks(record.chunk_digests()):
             keys.append(key)
     return keys, rows[-1][0] if len(rows) > ROWS_AT_ONCE else b""

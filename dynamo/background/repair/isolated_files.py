@@ -20,7 +20,7 @@ from dynamo.errors import Corrupt, MissingChunks, PeerRefused
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
 from dynamo.replica.delivery import deliver_to_owners
-from dynamo.storage.records import row_keys, stored_rows
+from dynamo.storage.records import record_rows, row_keys
 from dynamo.storage.records.record_rows import RECORDS
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.state.node_state import BucketTable
@@ -102,7 +102,7 @@ class IsolatedFiles:
         last = None
         start = after + b"\0" if after else b""
         for count, (key, data) in enumerate(row_keys.walk(view, RECORDS, bucket_id, start), 1):
-            kept = stored_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+            kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
             missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
             if (missed and was_there) or isolated_writes.is_marked(kept.record):
                 found.append((key, missed))

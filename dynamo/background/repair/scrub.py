@@ -28,7 +28,7 @@ from dynamo.background.repair.corruption_repair import CorruptionRepair
 from dynamo.errors import StorageFault
 from dynamo.log import make_logger
 from dynamo.storage.disk.preloader import pages_read
-from dynamo.storage.records import accounting, bodies, hints, row_keys, stored_rows
+from dynamo.storage.records import accounting, bodies, hints, record_rows, row_keys
 from dynamo.storage.records.record_rows import TABLES
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.records.row_repair import RowRepair
@@ -342,10 +342,10 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
     start = after + b"\x00" if after else b""
     for key, data in row_keys.walk(view, table, bucket_id, start):
         row = row_keys.row(bucket_id, key)
-        kept = stored_rows.decode(table, row, data)
+        kept = record_rows.decode(table, row, data)
         if not kept.is_corrupt:
             before = pages_read()
-            kept = stored_rows.check_bodies(view, table, bucket_id, key, kept)
+            kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
             if pages_read() > before:
                 _give_back(records, [p for p, _ in bodies.stored_apart(table, row, kept.record)])
             size += sum(v.size for v in kept.record.versions if v.stripped)

@@ -284,9 +284,7 @@ class ConditionalWriter:
         if versioning_of(bucket.properties):
             return True  # The file's own record does not tell, so a read has to.
         try:
-            if records.must_load(*place, whole=False):
-                return False
-            mine = records.read(*place, whole=False)
+            mine = records.read_if_loaded(*place)
         except Corrupt:
             return False
         return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None

@@ -19,7 +19,7 @@ from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.storage.disk.chunks import digest_of
 from dynamo.storage.disk.lmdb_file import Gap
-from dynamo.storage.records import stored_rows
+from dynamo.storage.records import record_rows
 from dynamo.storage.salvage.rebuild import DERIVED, Rebuild
 from dynamo.storage.salvage.replacement import Circumstances, finish_store
 
@@ -208,11 +208,11 @@ def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
 
 def _told_elsewhere(table: str, row: bytes, value: bytes, others: list[DiskView]) -> bool:
     """Return True if another owner has the same record on its disk."""
-    kept = stored_rows.decode(table, row, value)
+    kept = record_rows.decode(table, row, value)
     if kept.is_corrupt:
         return False
     for picture in others:
         theirs = picture.get("records", row)
-        if theirs and stored_rows.decode("records", row, theirs).record == kept.record:
+        if theirs and record_rows.decode("records", row, theirs).record == kept.record:
             return True
     return False

@@ -21,7 +21,7 @@ from dynamo.sim.oracle.visibility import Dot, Losses, Visibility
 from dynamo.sim.world.history import History, Place
 from dynamo.sim.world.schedule import START_S
 from dynamo.sim.world.tally import Tally
-from dynamo.storage.records import hints, row_keys, stored_rows
+from dynamo.storage.records import hints, record_rows, row_keys
 from dynamo.storage.state.layout_store import LAYOUT_ROW
 from dynamo.wire.row_codec import LAYOUT, META, STATE
 
@@ -212,7 +212,7 @@ class DiskRegistry:
                         mirror.rotten.pop(row, None)
                     self._left(name, table, row, old, changes)
                     continue
-                found = stored_rows.decode(table, row, new)
+                found = record_rows.decode(table, row, new)
                 if not found.is_corrupt and kept is mirror.records:
                     mirror.rotten.pop(row, None)
                 record = kept[row] = found.record
@@ -403,7 +403,7 @@ class DiskRegistry:
         for table, kept in (("records", now.records), ("held", now.held)):
             for row, data in view.scan(table, b""):
                 if data:
-                    found = stored_rows.decode(table, row, data)
+                    found = record_rows.decode(table, row, data)
                     kept[row] = found.record
                     if found.is_corrupt and kept is now.records:
                         # The node can get this record back from the other owners.

@@ -21,7 +21,7 @@ import attrs
 from dynamo.core.ring.ring import position
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.sim.oracle.disk_mirror import Located, describe
-from dynamo.storage.records import stored_rows
+from dynamo.storage.records import record_rows
 from dynamo.storage.records.record_rows import RECORDS
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ class TreeChecks:
         old state may have such a row from the start.
         """
         data = self.rings.world.hosts[name].drive.written().get(RECORDS, row) or b""
-        return data != b"" and stored_rows.decode(RECORDS, row, data).is_corrupt
+        return data != b"" and record_rows.decode(RECORDS, row, data).is_corrupt
 
     def _compare(self, pair: Pair, found: Located, at_work: dict[str, MerkleIndex]) -> None:
         """Report a pair with different records if its trees do not differ."""

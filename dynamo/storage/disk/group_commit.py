@@ -154,7 +154,7 @@ class GroupCommitter:
     def _pump(self) -> None:
         """Start the next commit, if possible."""
         self._soon = False
-        if self._busy():
+        if not (self._queue or self._closing) or self._busy():
             return
         self._pumping = True
         while self._queue and not self._committing:
@@ -166,12 +166,16 @@ class GroupCommitter:
 
     def _begin(self) -> None:
         self._committing = True
-        batch = [self._queue.popleft() for _ in range(min(len(self._queue), self._jobs_max))]
-        jobs = [job for job, _, _ in batch]
+        jobs: list[Job] = []
+        answers, writes = [], 0
+        while self._queue and len(jobs) < self._jobs_max:
+            job, answer, its_writes = self._queue.popleft()
+            jobs.append(job)
+            answers.append(answer)
+            writes += its_writes
         if self.last_job is not None:
             jobs.append(self.last_job)
-        answers = [answer for _, answer, _ in batch]
-        ends = (answers, sum(writes for _, _, writes in batch))
+        ends = (answers, writes)
         self._run(lambda: self._engine.commit(jobs)).addCallbacks(
             self._committed, self._failed, callbackArgs=ends, errbackArgs=ends
         )

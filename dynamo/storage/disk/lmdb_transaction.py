@@ -29,10 +29,26 @@ ReadFault = Callable[[lmdb.Error], StorageFault]
 """Notes that a read has failed, and returns the fault that describes it."""
 
 
-class LmdbView:
-    """A snapshot of the last commit. It is closed when its holder drops it."""
+class _LmdbReads:
+    """The read of one row, which views and transactions share."""
 
-    __slots__ = ("__weakref__", "_dbs", "_fault", "_txn", "born", "thread")
+    _txn: Any
+    _dbs: dict[str, Any]
+    _fault: ReadFault
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        """Return the value of `key`, or None."""
+        try:
+            value: bytes | None = self._txn.get(key, None, self._dbs[table])
+            return value
+        except lmdb.BadValsizeError:
+            return None  # The key is empty or too long, so it cannot have been stored.
+        except lmdb.Error as error:
+            raise self._fault(error) from error
+
+
+class LmdbView(_LmdbReads):
+    """A snapshot of the last commit. It is closed when its holder drops it."""
 
     def __init__(self, txn: Any, dbs: dict[str, Any], born: int, fault: ReadFault) -> None:
         self._txn = txn
@@ -41,10 +57,6 @@ class LmdbView:
         self.born = born
         """The number of commits when the view was opened."""
         self.thread = threading.get_ident()
-
-    def get(self, table: str, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
-        return _get(self._txn, self._dbs[table], key, self._fault)
 
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
@@ -78,7 +90,7 @@ class LmdbView:
         self._txn.abort()
 
 
-class LmdbTransaction(JournaledTransaction):
+class LmdbTransaction(_LmdbReads, JournaledTransaction):
     """The write transaction of one commit."""
 
     def __init__(self, txn: Any, dbs: dict[str, Any], fault: ReadFault) -> None:
@@ -86,9 +98,6 @@ class LmdbTransaction(JournaledTransaction):
         self._txn = txn
         self._dbs = dbs
         self._fault = fault
-
-    def get(self, table: str, key: bytes) -> bytes | None:
-        return _get(self._txn, self._dbs[table], key, self._fault)
 
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
@@ -120,13 +129,3 @@ class LmdbTransaction(JournaledTransaction):
         except lmdb.Error as error:
             self.broken = error
             raise
-
-
-def _get(txn: Any, db: Any, key: bytes, fault: ReadFault) -> bytes | None:
-    try:
-        value: bytes | None = txn.get(key, None, db)
-        return value
-    except lmdb.BadValsizeError:
-        return None  # The key is empty or too long, so it cannot have been stored.
-    except lmdb.Error as error:
-        raise fault(error) from error

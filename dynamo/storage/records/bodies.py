@@ -24,6 +24,7 @@ import hashlib
 import struct
 from collections.abc import Iterator
 from functools import lru_cache
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -47,6 +48,8 @@ OVERHEAD_BYTES = 21
 _PAIR = struct.Struct(">QQ")
 _HEAD = _PAIR.size + 1
 """Length of the part of a body's row key that precedes the row key of the record."""
+
+_IS_APART = attrgetter("stripped")
 
 _NUMBER_MAX = (1 << 64) - 1
 
@@ -94,13 +97,18 @@ def join(view: View, table: str, row: bytes, record: Record) -> Record:
 
     `record` is stored in `row` of `table`. Raises `Corrupt` if a body is damaged or missing.
     """
+    if not any(map(_IS_APART, record.versions)):
+        return record
+    versions = []
     for version in record.versions:
         if version.stripped:
-            break
-    else:
-        return record  # This is the usual case for short files, and so it has to be quick.
-    versions = tuple([_whole(view, table, row, v) if v.stripped else v for v in record.versions])
-    return Record(record.context, versions, record.replaced)
+            place = _row(table, row, version)
+            data = view.get(BODIES, place)
+            if data is None:
+                raise Corrupt(f"The body of version {version.id} is missing.")
+            version = replace(version, body=version.body + BODY.unseal(place, data), stripped=False)
+        versions.append(version)
+    return Record(record.context, tuple(versions), record.replaced)
 
 
 def stored_apart(table: str, row: bytes, record: Record) -> Iterator[tuple[bytes, int]]:
@@ -118,13 +126,16 @@ def pages(record: Record) -> int:
 
     A short body is in the record, and so in a page of the index.
     """
-    sizes = [len(version.body) for version in record.versions]
-    return sum([-(-size // PAGE_BYTES) for size in sizes if size > INLINE_BYTES_MAX])
+    found = 0
+    for version in record.versions:
+        if len(version.body) > INLINE_BYTES_MAX:
+            found += -(-len(version.body) // PAGE_BYTES)
+    return found
 
 
 def is_separated(record: Record) -> bool:
     """Return True if a stored record has a body in table `bodies`."""
-    return any(version.stripped for version in record.versions)
+    return any(map(_IS_APART, record.versions))
 
 
 def delete_bodies(txn: Transaction, table: str, row: bytes, record: Record) -> None:
@@ -153,14 +164,6 @@ def is_named(view: View, place: bytes) -> bool:
     except Corrupt:
         return True
     return any(v.stripped and _row(table, row, v) == place for v in record.versions)
-
-
-def _whole(view: View, table: str, row: bytes, version: Version) -> Version:
-    place = _row(table, row, version)
-    data = view.get(BODIES, place)
-    if data is None:
-        raise Corrupt(f"The body of version {version.id} is missing.")
-    return replace(version, body=version.body + BODY.unseal(place, data), stripped=False)
 
 
 def _row(table: str, row: bytes, version: Version) -> bytes:

@@ -20,8 +20,11 @@ from __future__ import annotations
 import struct
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
+from operator import attrgetter
 
 from dynamo.core.versions.record import Record, Version
+from dynamo.errors import MissingChunks
+from dynamo.storage.disk.chunks import Chunks
 from dynamo.storage.disk.engine import Transaction, View
 from dynamo.storage.records import accounting, row_keys
 from dynamo.storage.records.accounting import ChunkLists, CommitEffects
@@ -41,6 +44,7 @@ DIGESTS = b"digests:"
 LAST = b"pending"
 """The row of `meta` with the number of the last pending list. No number is used twice."""
 
+_CHUNKS = attrgetter("chunks")
 _DIGEST_BYTES = 32
 _NUMBER = struct.Struct(">Q")
 _PROGRESS = struct.Struct(">II")
@@ -48,6 +52,8 @@ _PROGRESS = struct.Struct(">II")
 
 def update_references(txn: Transaction, effects: CommitEffects, old: Record, new: Record) -> None:
     """Count the chunk references of a changed record, and note which chunks are unused now."""
+    if not any(map(_CHUNKS, old.versions + new.versions)):
+        return
     was, now = old.chunk_lists(), new.chunk_lists()
     if was == now:
         return
@@ -102,19 +108,24 @@ def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -
 
 def has_many_chunks(versions: Iterable[Version]) -> bool:
     """Return True if the chunks of new versions must be counted before these are stored."""
-    return bool([version for version in versions if len(version.chunks) > AT_ONCE])
+    return max(map(len, map(_CHUNKS, versions)), default=0) > AT_ONCE
 
 
-def unchecked_chunks(effects: CommitEffects, old: Record, new: Record) -> list[bytes]:
-    """Return the chunks of `new` that may be missing on this disk. `old` is the stored record, and
-    chunks that were counted before are there too."""
-    now = new.chunk_lists()
-    if not now:
-        return []
+def require_chunks(chunks: Chunks, effects: CommitEffects, old: Record, new: Record) -> None:
+    """Raise `MissingChunks` if `new` names chunks that are not on this disk.
+
+    Those of the stored record `old` are there, and so are those that were counted before. Call this
+    before the record is written, because `merge_all` goes on after the error and undoes nothing.
+    """
+    if not any(map(_CHUNKS, new.versions)):
+        return
     counted = [] if effects.pending is None else effects.pending.chunks
-    if now in (counted, old.chunk_lists()):
-        return []
-    return sorted(new.chunk_digests().difference(old.chunk_digests(), *counted))
+    if new.chunk_lists() in (counted, old.chunk_lists()):
+        return
+    wanted = sorted(new.chunk_digests().difference(old.chunk_digests(), *counted))
+    missing = tuple([digest for digest in wanted if not chunks.has(digest)])
+    if missing:
+        raise MissingChunks(missing)
 
 
 def _length(lists: ChunkLists) -> int:

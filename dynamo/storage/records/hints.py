@@ -13,18 +13,16 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
-from dynamo.core.versions.record import EMPTY, Record
 from dynamo.errors import Corrupt
 from dynamo.storage.disk.engine import Transaction, View
-from dynamo.storage.records import accounting, bodies, row_keys, stored_rows
+from dynamo.storage.records import accounting, record_rows, row_keys
 from dynamo.storage.records.accounting import CommitEffects
-from dynamo.storage.records.chunk_references import update_references
-from dynamo.wire.row_codec import HINT, PACKED_FORMAT, RECORD_ROWS, ROW_FORMAT, Hint
+from dynamo.storage.records.record_rows import HELD
+from dynamo.wire.row_codec import HINT, Hint
 
 HINTS = "hints"
-HELD = "held"
 TARGET_PREFIX = b"target:"
 """Prefix of the rows in `meta` that map a target's id to its name."""
 
@@ -126,74 +124,6 @@ def _count(view: View, target: bytes) -> int:
     return sum(1 for _ in view.scan(HINTS, target, row_keys.after_prefix(target)))
 
 
-def load_record(view: View, table: str, bucket_id: bytes, key: bytes) -> Record:
-    """Return a key's record from `records` or `held`, or `EMPTY`. Raises `Corrupt`.
-
-    The record is as stored, without long bodies (`dynamo.storage.records.bodies`).
-    """
-    return load_row(view, table, row_keys.row(bucket_id, key), key)
-
-
-def load_row(view: View, table: str, row: bytes, key: bytes) -> Record:
-    """Do what `load_record` does, for a known row key."""
-    data = view.get(table, row)
-    if data is None:
-        return EMPTY
-    try:
-        return RECORD_ROWS[table].decode(row, data)
-    except Corrupt:
-        return stored_rows.require(stored_rows.decode(table, row, data), key)
-
-
-def keep_record(
-    txn: Transaction,
-    effects: CommitEffects,
-    table: str,
-    bucket_id: bytes,
-    key: bytes,
-    old: Record,
-    new: Record,
-) -> None:
-    """Replace a record in `records` or `held`, inside a job, and update the chunk references."""
-    row = row_keys.mark(txn, table, bucket_id, key)
-    stored = bodies.separate(txn, table, row, old, new)
-    form = PACKED_FORMAT if stored is not new and bodies.is_separated(stored) else ROW_FORMAT
-    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))
-    update_references(txn, effects, old, new)
-
-
-def held_record(view: View, bucket_id: bytes, key: bytes) -> Record:
-    """Return the record that this node holds as fallback, or `EMPTY` if there is none."""
-    return load_record(view, HELD, bucket_id, key)
-
-
-def put_held_record(
-    txn: Transaction,
-    effects: CommitEffects,
-    bucket_id: bytes,
-    key: bytes,
-    old: Record,
-    new: Record,
-) -> None:
-    """Replace the record that this node holds as fallback, inside a job."""
-    keep_record(txn, effects, HELD, bucket_id, key, old, new)
-
-
-def merge_held_tombstone(
-    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, tombstone: Record
-) -> None:
-    """Merge a tombstone into the record that this node holds as fallback, if there is one."""
-    held = stored_rows.look(txn, HELD, bucket_id, key)
-    if held.record.has_history() and not held.is_corrupt:
-        put_held_record(txn, effects, bucket_id, key, held.record, held.record.merge(tombstone))
-
-
-def walk_held(view: View, bucket_id: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys from `start` on that this node holds as fallback, each with its encoded
-    record, in byte order."""
-    return row_keys.walk(view, HELD, bucket_id, start)
-
-
 def delete_hints(
     txn: Transaction, effects: CommitEffects, target: str, actor: str, delivered: Iterable[Hint]
 ) -> None:
@@ -213,16 +143,13 @@ def delete_hints(
         if has_hint_for(txn, others, hint.bucket_id, hint.key):
             continue
         # This was the last hint for the key, so nobody needs the held record any more.
-        copy = stored_rows.look(txn, HELD, hint.bucket_id, hint.key)
-        if copy.is_unmarked:
-            accounting.note_lost_record(txn)
-            effects.broken.append((HELD, hint.bucket_id, hint.key))
+        place = hint.bucket_id, hint.key
+        copy = record_rows.look(txn, HELD, *place)
         # The repair of a corrupt row may have left an empty record, which has to go too.
-        if copy is not stored_rows.NOTHING:
+        if copy is not record_rows.NOTHING:
+            record_rows.note_damage(txn, effects, HELD, *place, copy)
             accounting.note_departure(txn, actor, copy.record)
-            update_references(txn, effects, copy.record, EMPTY)
-            txn.delete(HELD, row_keys.row(hint.bucket_id, hint.key))
-            bodies.delete_bodies(txn, HELD, row_keys.row(hint.bucket_id, hint.key), copy.record)
+            record_rows.delete_record(txn, effects, HELD, *place, copy)
 
 
 def all_targets(view: View, but: str = "") -> list[bytes]:

@@ -23,11 +23,11 @@ from dynamo.storage.records import (
     hints,
     key_index,
     proposal_rows,
+    record_rows,
     row_keys,
-    stored_rows,
 )
 from dynamo.storage.records.accounting import CommitEffects
-from dynamo.storage.records.record_rows import RECORDS, delete_record, hold_tombstone, put_record
+from dynamo.storage.records.record_rows import HELD, RECORDS, delete_record, put_record
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire.control_messages import PurgeCandidate
 
@@ -71,17 +71,18 @@ def purge_tombstones(
         buried = 0
         for grave in asked:
             bucket_id, key, _ = grave
-            old = stored_rows.look(txn, RECORDS, bucket_id, key).record
+            kept = record_rows.look(txn, RECORDS, bucket_id, key)
+            old = kept.record
             if not old.is_purgeable() or not _is_clean(txn, targets, grave, None):
                 continue
             if needs_settling(key, old):
-                put_record(txn, effects, bucket_id, key, old, old.settled())
+                put_record(txn, effects, RECORDS, bucket_id, key, old, old.settled())
                 continue
             accounting.note_purged(txn, actor, old)
             if old.is_tombstone():
-                delete_record(txn, effects, bucket_id, key, old)
+                delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             else:
-                put_record(txn, effects, bucket_id, key, old, old.trimmed())
+                put_record(txn, effects, RECORDS, bucket_id, key, old, old.trimmed())
             buried += 1
         return buried
 
@@ -105,7 +106,7 @@ def _is_clean(
     bucket_id, key, mark = grave
     if proposal_rows.has_proposal(txn, bucket_id, key):
         return False  # Without the tombstone, it could be completed once more.
-    kept = stored_rows.look(txn, RECORDS, bucket_id, key)
+    kept = record_rows.look(txn, RECORDS, bucket_id, key)
     record = kept.record
     if kept.is_corrupt:
         return False
@@ -116,7 +117,7 @@ def _is_clean(
             return False
         if wall_ms is not None and any(wall_ms_of(v.stamp) > wall_ms for v in record.versions):
             return False
-    if txn.get(hints.HELD, row_keys.row(bucket_id, key)) is not None:
+    if txn.get(HELD, row_keys.row(bucket_id, key)) is not None:
         return False
     return not hints.has_hint_for(txn, targets, bucket_id, key)
 
@@ -135,14 +136,14 @@ def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> D
     def job(txn: Transaction, effects: CommitEffects) -> int:
         dropped = 0
         for bucket_id, key, mark in shown:
-            kept = stored_rows.look(txn, RECORDS, bucket_id, key)
+            kept = record_rows.look(txn, RECORDS, bucket_id, key)
             old = kept.record
             if kept.is_corrupt or not old.has_history():
                 continue
             if fingerprint(key_index.index_row(bucket_id, key), old) != mark:
                 continue
             accounting.note_departure(txn, actor, old)
-            delete_record(txn, effects, bucket_id, key, old)
+            delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             dropped += 1
         return dropped
 
@@ -161,7 +162,7 @@ def forget_bucket(
 
     This needs no new actor epoch, although dots are forgotten. A deleted bucket's id is never
     used again, so no later write can repeat them. Tombstones with a stamp above `since` are
-    held for the nodes `others`, and all of them for nodes with a hint (`hold_tombstone`).
+    held for the nodes `others`, and all of them for nodes with a hint (`_hold_tombstone`).
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
@@ -172,13 +173,35 @@ def forget_bucket(
             if len(found) >= limit or size > FORGOTTEN_BYTES:
                 break
         for key, data in found:
-            kept = stored_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+            kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
             if kept.is_unmarked:
                 accounting.note_lost_record(txn)
             if not kept.is_corrupt and kept.record.is_tombstone():
                 late = others if kept.record.newest_stamp() > since else ()
-                hold_tombstone(txn, effects, bucket_id, key, kept.record, targets, late)
-            delete_record(txn, effects, bucket_id, key, kept.record, is_corrupt=kept.is_corrupt)
+                _hold_tombstone(txn, effects, bucket_id, key, kept.record, targets, late)
+            delete_record(txn, effects, RECORDS, bucket_id, key, kept)
         return len(found)
 
     return records.submit(job, frees_space=True)
+
+
+def _hold_tombstone(
+    txn: Transaction,
+    effects: CommitEffects,
+    bucket_id: bytes,
+    key: bytes,
+    record: Record,
+    targets: Sequence[bytes],
+    late: Sequence[str],
+) -> None:
+    """Hold a tombstone of a deleted bucket until the nodes that need it have it.
+
+    They may still bring the file to a later bucket. These are the `targets` with a hint for the
+    key. If the file was deleted after its bucket, they are all other nodes, which are named in
+    `late`. Each of them may have kept a copy for an owner.
+    """
+    for name in late:
+        hints.put_hint(txn, effects, name, bucket_id, key)
+    if late or hints.has_hint_for(txn, targets, bucket_id, key):
+        held = record_rows.look(txn, HELD, bucket_id, key).record
+        put_record(txn, effects, HELD, bucket_id, key, held, held.merge(record))

@@ -1,154 +1,172 @@
-"""Changes of one record inside a job, together with its indexes and counters."""
+"""The row of a record: the one place that reads, writes and deletes it.
+
+If the node owns a key, its record is in table `records`. A record that it keeps as fallback for an
+owner that was down is in table `held`. Whoever changes a row here also changes all that depends on
+it: bodies, references to chunks, and for an owned record the indexes and sizes.
+
+If a row fails its checksum or does not decode, a `CorruptedRow` replaces it. From then on:
+
+- Reading the key fails with `Corrupt`, never with "not found". This node therefore does not count
+  towards the quorum of a read.
+- Records that arrive from other nodes are merged into the row and acknowledged.
+- The node no longer knows which of its own dots the lost record contained. It starts a new actor
+  epoch in the same commit (`dynamo.storage.records.accounting`), and coordinates no write of the
+  key.
+- The chunks of the lost record stay counted, because nobody knows which they were. The next start
+  counts all references again.
+
+`dynamo.background.repair.corruption_repair` fetches the record from other nodes. If none of them
+can tell what the row held, the row is unrecoverable, and the next write replaces it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import msgspec
 
-from dynamo.core.versions.record import EMPTY, Context, Record, Version, make_draft
-from dynamo.core.versions.size_limits import check_growth
+from dynamo.core.versions.record import EMPTY, Record
+from dynamo.errors import Corrupt
 from dynamo.storage.disk.engine import Transaction, View
-from dynamo.storage.records import (
-    accounting,
-    bodies,
-    hints,
-    key_index,
-    row_keys,
-    stored_rows,
-    tombstone_index,
-)
+from dynamo.storage.records import accounting, bodies, key_index, row_keys, tombstone_index
 from dynamo.storage.records.accounting import CommitEffects
 from dynamo.storage.records.chunk_references import update_references
+from dynamo.wire.row_codec import (
+    BROKEN_FORMAT,
+    CORRUPTED_ROWS,
+    PACKED_FORMAT,
+    RECORD_ROWS,
+    ROW_FORMAT,
+    CorruptedRow,
+)
 
 RECORDS = "records"
-TABLES = (RECORDS, hints.HELD)
-"""The tables with records: those of owned keys, and those held as fallback."""
+HELD = "held"
+TABLES = (RECORDS, HELD)
+
+CORRUPT_BYTES_MAX = 256 * 1024
+"""The number of bytes of a corrupt row that are kept for inspection."""
+
+
+class StoredRecord(msgspec.Struct, frozen=True, gc=False):
+    """The content of a row, and whether the row is corrupt."""
+
+    record: Record
+    """The stored record. If the row is corrupt, only what was merged since that was noticed."""
+
+    corrupt_bytes: bytes | None = None
+    """The corrupt bytes, or None if the row is sound."""
+
+    is_unmarked: bool = False
+    """True if the row is corrupt and no `CorruptedRow` has replaced it yet."""
+
+    is_unrecoverable: bool = False
+    """True if the row is corrupt and no other node can tell what it held."""
+
+    @property
+    def is_corrupt(self) -> bool:
+        return self.corrupt_bytes is not None
+
+
+NOTHING = StoredRecord(EMPTY)
+"""The content of a key without a row."""
+
+
+# Reading. The records come as stored, without long bodies (`dynamo.storage.records.bodies`).
+
+
+def load_row(view: View, table: str, row: bytes, key: bytes) -> Record:
+    """Return the record in the row of a key, or `EMPTY`. Raises `Corrupt`."""
+    data = view.get(table, row)
+    if data is None:
+        return EMPTY
+    try:
+        return RECORD_ROWS[table].decode(row, data)
+    except Corrupt:
+        return require(decode(table, row, data), key)
 
 
 def load_owned(view: View, bucket_id: bytes, key: bytes) -> Record:
-    return hints.load_record(view, RECORDS, bucket_id, key)
+    """Return the owned record of a key, or `EMPTY`. Raises `Corrupt`."""
+    return load_row(view, RECORDS, row_keys.row(bucket_id, key), key)
+
+
+def look(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
+    """Return the content of a key's row, corrupt or not."""
+    row = row_keys.row(bucket_id, key)
+    data = view.get(table, row)
+    return NOTHING if data is None else decode(table, row, data)
+
+
+def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
+    """Decode a row with these bytes. A corrupt row raises no error."""
+    try:
+        if data[:1] == BROKEN_FORMAT:
+            broken = CORRUPTED_ROWS[table].decode(row, data)
+            return StoredRecord(
+                broken.known, broken.corrupt_bytes, is_unrecoverable=broken.is_unrecoverable
+            )
+        return StoredRecord(RECORD_ROWS[table].decode(row, data))
+    except Corrupt:
+        return StoredRecord(EMPTY, data, is_unmarked=True)
+
+
+def look_whole(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
+    """Return the content of a key's row. The row also counts as corrupt if a body is."""
+    kept = look(view, table, bucket_id, key)
+    return kept if kept.is_corrupt else check_bodies(view, table, bucket_id, key, kept)
+
+
+def check_bodies(
+    view: View, table: str, bucket_id: bytes, key: bytes, kept: StoredRecord
+) -> StoredRecord:
+    """Return the content of a sound row, or that of a corrupt one if a body is corrupt."""
+    row = row_keys.row(bucket_id, key)
+    try:
+        bodies.join(view, table, row, kept.record)
+    except Corrupt:
+        return StoredRecord(EMPTY, view.get(table, row), is_unmarked=True)
+    return kept
+
+
+def require(kept: StoredRecord, key: bytes) -> Record:
+    """Return the record of a sound row. Raises `Corrupt` for any other."""
+    if kept.is_corrupt:
+        raise Corrupt(f"The record of {key!r} is corrupt on this node and waits for its repair.")
+    return kept.record
+
+
+# Writing, inside a job.
 
 
 def put_record(
     txn: Transaction,
     effects: CommitEffects,
+    table: str,
     bucket_id: bytes,
     key: bytes,
     old: Record,
     new: Record,
 ) -> None:
-    """Replace an owned record, and update the indexes and counters that depend on it."""
-    hints.keep_record(txn, effects, RECORDS, bucket_id, key, old, new)
-    key_index.update_index(effects, bucket_id, key, old, new)
-    tombstone_index.note(txn, bucket_id, key, old, new)
-    accounting.count_change(effects, bucket_id, key, old, new)
+    """Replace the record in a sound row."""
+    _write(txn, effects, table, bucket_id, key, old, new)
+    if table == RECORDS:
+        _index(txn, effects, bucket_id, key, old, new)
 
 
 def delete_record(
     txn: Transaction,
     effects: CommitEffects,
+    table: str,
     bucket_id: bytes,
     key: bytes,
-    old: Record,
-    *,
-    is_corrupt: bool = False,
+    kept: StoredRecord,
 ) -> None:
-    """Delete an owned record, and update the indexes and counters that depend on it.
-
-    If its row `is_corrupt`, `old` has what is known of it. Its size is not, so the totals stay.
-    """
-    update_references(txn, effects, old, EMPTY)
+    """Delete a row, corrupt or not."""
     row = row_keys.row(bucket_id, key)
-    txn.delete(RECORDS, row)
-    bodies.delete_bodies(txn, RECORDS, row, old)
-    before = None if is_corrupt else old
-    key_index.update_index(effects, bucket_id, key, before, EMPTY)
-    tombstone_index.note(txn, bucket_id, key, before, EMPTY)
-    if before is not None:
-        accounting.count_change(effects, bucket_id, key, before, EMPTY)
-
-
-def load_both(
-    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes
-) -> tuple[Record, Record]:
-    """Return the owned record and the one held as fallback, on which a new version is based.
-
-    Raises `Corrupt` if a row is corrupt and can still be repaired. An unrecoverable row is replaced
-    by what was merged into it since.
-    """
-    found = []
-    for table in TABLES:
-        kept = stored_rows.look(txn, table, bucket_id, key)
-        if kept.is_unrecoverable:
-            restore_row(txn, effects, table, bucket_id, key, kept, kept.record)
-            kept = stored_rows.look(txn, table, bucket_id, key)
-        found.append(stored_rows.require(kept, key))
-    return found[0], found[1]
-
-
-def write_version(
-    txn: Transaction,
-    known: Record,
-    draft: Version | None,
-    actor: str,
-    stamp: int,
-    context: Context | None,
-    latest: bool,
-    write: bytes,
-) -> Record:
-    """Return the record after a client's write. The new dot and stamp lie above all that this node
-    has given out.
-
-    Raises `TooManyVersions` if the record is at its size limit and the write makes it larger.
-    """
-    signature = accounting.next_signature(txn, actor, known.context, context or {})
-    new = known.put(
-        draft,
-        actor=signature.actor,
-        stamp=max([stamp, signature.stamp + 1, *(v.stamp + 1 for v in known.versions)]),
-        context=context,
-        latest=latest,
-        min_counter=signature.counter,
-        write=write,
-    )
-    check_growth(known, new)
-    counter = new.context.get(signature.actor, 0)
-    if counter > signature.given or signature.given == accounting.GIVEN_UNKNOWN:
-        accounting.note_given(txn, counter)
-    return new
-
-
-def hold_tombstone(
-    txn: Transaction,
-    effects: CommitEffects,
-    bucket_id: bytes,
-    key: bytes,
-    record: Record,
-    targets: Sequence[bytes],
-    late: Sequence[str],
-) -> None:
-    """Hold a tombstone of a deleted bucket until the nodes that need it have it.
-
-    They may still bring the file to a later bucket. These are the `targets` with a hint for the
-    key. If the file was deleted after its bucket, they are all other nodes, which are named in
-    `late`. Each of them may have kept a copy for an owner.
-    """
-    for name in late:
-        hints.put_hint(txn, effects, name, bucket_id, key)
-    if late or hints.has_hint_for(txn, targets, bucket_id, key):
-        held = stored_rows.look(txn, hints.HELD, bucket_id, key).record
-        hints.put_held_record(txn, effects, bucket_id, key, held, held.merge(record))
-
-
-def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, stamp: int) -> Record:
-    """Return a tombstone if `load_both` has replaced a lost record in this row, else `EMPTY`.
-
-    The tombstone has a dot of its own, because the other owners replace their corrupt rows only by
-    a record with a history.
-    """
-    if txn.get(table, row) is None:
-        return EMPTY
-    draft = make_draft(write=b"", size=0, etag="")
-    return Record(write_version(txn, EMPTY, draft, actor, stamp, None, False, b"").context)
+    update_references(txn, effects, kept.record, EMPTY)
+    txn.delete(table, row)
+    bodies.delete_bodies(txn, table, row, kept.record)
+    if table == RECORDS:
+        _index(txn, effects, bucket_id, key, None if kept.is_corrupt else kept.record, EMPTY)
 
 
 def restore_row(
@@ -157,17 +175,79 @@ def restore_row(
     table: str,
     bucket_id: bytes,
     key: bytes,
-    kept: stored_rows.StoredRecord,
+    kept: StoredRecord,
     new: Record,
 ) -> None:
     """Replace a corrupt row by a sound record."""
+    note_damage(txn, effects, table, bucket_id, key, kept)
+    _write(txn, effects, table, bucket_id, key, kept.record, new)
+    if table == RECORDS:
+        _index(txn, effects, bucket_id, key, None, new)
+
+
+def put_corrupted_row(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    kept: StoredRecord,
+    known: Record,
+) -> None:
+    """Replace a corrupt row by a `CorruptedRow` with the record `known`."""
+    assert kept.corrupt_bytes is not None
+    row = row_keys.row(bucket_id, key)
+    note_damage(txn, effects, table, bucket_id, key, kept)
+    corrupt_bytes = kept.corrupt_bytes[:CORRUPT_BYTES_MAX]
+    corrupted = CorruptedRow(known, corrupt_bytes, kept.is_unrecoverable)
+    txn.put(table, row, CORRUPTED_ROWS[table].encode(row, corrupted))
+    update_references(txn, effects, kept.record, known)
+
+
+def note_damage(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    kept: StoredRecord,
+) -> None:
+    """Start a new actor epoch and ask for a repair, if a row is corrupt and nobody knew it yet."""
     if kept.is_unmarked:
         accounting.note_lost_record(txn)
         effects.broken.append((table, bucket_id, key))
-    if table != RECORDS:
-        hints.put_held_record(txn, effects, bucket_id, key, kept.record, new)
-        return
-    # The totals still include the lost record. It was most likely equal to `new`, so leave them.
-    hints.keep_record(txn, effects, RECORDS, bucket_id, key, kept.record, new)
-    key_index.update_index(effects, bucket_id, key, None, new)
-    tombstone_index.note(txn, bucket_id, key, None, new)
+
+
+def _write(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    old: Record,
+    new: Record,
+) -> None:
+    """Store a record and its bodies, and count the references to its chunks."""
+    row = row_keys.mark(txn, table, bucket_id, key)
+    stored = bodies.separate(txn, table, row, old, new)
+    form = PACKED_FORMAT if stored is not new and bodies.is_separated(stored) else ROW_FORMAT
+    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))
+    update_references(txn, effects, old, new)
+
+
+def _index(
+    txn: Transaction,
+    effects: CommitEffects,
+    bucket_id: bytes,
+    key: bytes,
+    old: Record | None,
+    new: Record,
+) -> None:
+    """Update the indexes and sizes for a change of an owned record.
+
+    `old` is None if the row was corrupt. Its size is not known then, so the sizes stay.
+    """
+    key_index.update_index(effects, bucket_id, key, old, new)
+    tombstone_index.note(txn, bucket_id, key, old, new)
+    if old is not None:
+        accounting.count_change(effects, bucket_id, key, old, new)

@@ -1,26 +1,14 @@
-"""The records on this node's disk: for each key, its versions and their context.
+"""The one door to the records on this node's disk: for each key, its versions and their context.
 
-If the node owns a key, its record is in table `records`. A record that the node keeps as fallback
-for an owner that was down is in table `held`, and a hint says who needs it
-(`dynamo.storage.records.hints`). A read merges both.
-
-- Reads are synchronous and see the last commit.
-- Writes are jobs of the group commit. Their Deferreds fire when the data is on disk.
-- A record is stored only if all chunks it names are on this disk.
-- While the row of a key is corrupt, reads of the key fail (`dynamo.storage.records.stored_rows`).
-
-Two parameters occur throughout this package. `bucket_id` has 8 bytes, and is new each time a bucket
-of the same name is created. `latest` is True if the bucket keeps only the newest version instead of
-siblings.
+The reads are in `dynamo.storage.records.record_reader`. Writes are jobs of the group commit. Their
+Deferreds fire when the data is on disk, and the node's memory agrees with it.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import islice
+from operator import attrgetter
 from typing import Any, TypeVar
 
 import attrs
@@ -29,54 +17,48 @@ from twisted.python.failure import Failure
 
 from dynamo.core.barriers import GracePeriods, KeyWatches
 from dynamo.core.chunk_uses import ChunkUses
-from dynamo.core.versions.proposals import DECIDED
 from dynamo.core.versions.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.core.versions.reservations import NOTHING_CLAIMED, ClaimedDots
 from dynamo.core.versions.size_limits import VERSIONS_MANY
-from dynamo.errors import Corrupt, DynamoError, MissingChunks, NoSuchBucket
+from dynamo.errors import Corrupt, DynamoError, NoSuchBucket
 from dynamo.log import make_logger
 from dynamo.storage.disk.chunks import Chunks
-from dynamo.storage.disk.engine import Engine, Transaction
+from dynamo.storage.disk.engine import Transaction
 from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.disk.preloader import NOTED_S, Preloader
 from dynamo.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.storage.records import (
     accounting,
     bodies,
     hints,
-    proposal_rows,
+    record_jobs,
     row_keys,
-    stored_rows,
     unused_chunks,
 )
-from dynamo.storage.records.accounting import BucketSize, CommitEffects
-from dynamo.storage.records.background_reads import BackgroundReads
-from dynamo.storage.records.chunk_references import has_many_chunks, note_chunks, unchecked_chunks
+from dynamo.storage.records.accounting import CommitEffects
+from dynamo.storage.records.chunk_references import has_many_chunks, note_chunks, require_chunks
 from dynamo.storage.records.commit_summary import CommitSummary, WatermarkStore
-from dynamo.storage.records.hints import HintStore
 from dynamo.storage.records.key_index import KeyIndex
 from dynamo.storage.records.merkle_index import MerkleIndex
-from dynamo.storage.records.record_rows import (
-    RECORDS,
-    TABLES,
-    load_both,
-    load_owned,
+from dynamo.storage.records.record_jobs import (
+    Merging,
+    load_for_write,
     make_lost_tombstone,
-    put_record,
-    restore_row,
     write_version,
 )
+from dynamo.storage.records.record_reader import RecordReader
+from dynamo.storage.records.record_rows import (
+    HELD,
+    RECORDS,
+    TABLES,
+    put_record,
+)
 from dynamo.storage.records.reference_jobs import ReferenceJobs
-from dynamo.wire.row_codec import RECORD_ROWS, Hint
-
-Merging = tuple[bytes, bytes, Record, bool]
-"""The arguments of one merge: bucket id, key, record, and `latest`."""
-
-CORRUPT_ROW = b"\x00"
-"""Sent in place of a record whose body is corrupt. No row has this format."""
+from dynamo.wire.row_codec import Hint
 
 CROWDED_MAX = 1000
 """Records with many versions that are counted, at most."""
+
+_IS_DELETED = attrgetter("deleted")
 
 T = TypeVar("T")
 
@@ -84,23 +66,17 @@ log = make_logger()
 
 
 @attrs.define
-class RecordStore:
+class RecordStore(RecordReader):
     """The records of one node, and the callbacks that follow their changes."""
 
-    engine: Engine
     committer: GroupCommitter
     chunks: Chunks
 
     run_between_commits: Callable[[Callable[[], Any]], Deferred[Any]]
     """Runs a blocking call on the committer's thread, between two commits."""
 
-    preloader: Preloader
-    """Reads records in another thread, so that the reactor's thread does not wait for the disk."""
-
     observe: Callable[[int], None]
     """Called with the stamp of each version from another node, for the hybrid clock."""
-
-    hints: HintStore
 
     key_index: KeyIndex
     """An index of the owned keys by their position in the hash space."""
@@ -110,9 +86,6 @@ class RecordStore:
 
     deleted_buckets: Mapping[bytes, str]
     """The names of deleted buckets, by bucket id. They take no new versions."""
-
-    request_repair: Callable[[bytes, bytes], object]
-    """Called with bucket id and key each time the key's record turns out to be corrupt."""
 
     count_corruption: Callable[[str], object]
     """Called with "record" once for each row that is found corrupt, for metrics."""
@@ -137,7 +110,6 @@ class RecordStore:
     """The bucket id and key of owned records with many versions, and how many they have. Records
     that did not change since the start are not included."""
 
-    background_reads: BackgroundReads = attrs.field(init=False)
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
     _closing: CommitSummary = attrs.field(init=False)
@@ -146,7 +118,6 @@ class RecordStore:
     """Lets only one file at a time delete some of its chunks between two commits."""
 
     def __attrs_post_init__(self) -> None:
-        self.background_reads = BackgroundReads(self.engine, self.preloader, self.hints)
         self._closing = CommitSummary(self.key_index, self.seen)
         self.committer.last_job = self._closing.close
         self.reference_jobs = ReferenceJobs(
@@ -160,162 +131,7 @@ class RecordStore:
             lambda bucket_id: bucket_id in self.deleted_buckets,
         )
 
-    def read(self, bucket_id: bytes, key: bytes, *, whole: bool = True) -> Record:
-        """Return the record of a key, or `EMPTY` if nothing is known of it. Raises `Corrupt`.
-
-        Unless `whole`, the versions come without their content, which saves reads of the disk.
-        """
-        began = self.preloader.seconds()
-        try:
-            record = self._find(bucket_id, key, whole)
-        except Corrupt:
-            self.request_repair(bucket_id, key)
-            raise
-        if self.preloader.seconds() - began > NOTED_S:
-            self.preloader.note_read(began, bodies.pages(record))
-        return record
-
-    def read_replaced(
-        self, bucket_id: bytes, key: bytes, *, whole: bool = True
-    ) -> tuple[Record, bool]:
-        """Return the record that a write replaces, and True if it is lost.
-
-        A record is lost if it is corrupt and no node can repair it. What was merged into it since
-        is returned then. Raises `Corrupt` if it may still be repaired.
-        """
-        try:
-            return self.read(bucket_id, key, whole=whole), False
-        except Corrupt:
-            view, record = self.engine.view(), EMPTY
-            for table in TABLES:
-                kept = stored_rows.look_whole(view, table, bucket_id, key)
-                if kept.is_corrupt and not kept.is_unrecoverable:
-                    raise
-                record = record.merge(kept.record)
-            return record if whole else record.strip(), True
-
-    def load(
-        self, wanted: Iterable[tuple[bytes, bytes]], *, whole: bool = True, bytes_max: int = 0
-    ) -> Deferred[None]:
-        """Read the records of some keys in another thread, so that they are in memory afterwards.
-
-        `wanted` has bucket ids and keys. If `bytes_max` is given, the last keys are left out when
-        the files before them have so many bytes.
-        """
-
-        def read() -> None:
-            size = 0
-            for bucket_id, key in wanted:
-                # A corrupt record is noticed when the caller reads it.
-                with suppress(Corrupt):
-                    size += self._load(bucket_id, key, whole)
-                if bytes_max and size >= bytes_max:
-                    return
-
-        return self.preloader.load(read)
-
-    def must_load(self, bucket_id: bytes, key: bytes, *, whole: bool) -> bool:
-        """Return True if `read` would probably wait long for the disk. Call `load` before it then.
-
-        The record itself shares a page with others and is often read, so it is nearly always in
-        memory. The body of a file has pages of its own.
-        """
-        if not self.preloader.is_needed:
-            return False
-        if self.preloader.is_index_cold:
-            return True
-        if not whole:
-            return False
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
-        for table in self._tables():
-            try:
-                record = hints.load_row(view, table, row, key)
-            except Corrupt:
-                continue  # The caller reports this when it reads the record.
-            for place, size in bodies.stored_apart(table, row, record):
-                if not self.engine.has_loaded(bodies.BODIES, place, size):
-                    return True
-        return False
-
-    def _tables(self) -> Sequence[str]:
-        """Return the tables that may have the record of a key."""
-        return TABLES if self.hints.has_any() else TABLES[:1]
-
-    def _load(self, bucket_id: bytes, key: bytes, whole: bool) -> int:
-        """Read a record in the calling thread. Return the size of its versions."""
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
-        size = 0
-        for table in self._tables():
-            record = self.preloader.read_index(partial(hints.load_row, view, table, row, key))
-            size += sum(version.size for version in record.versions)
-            for place, _ in bodies.stored_apart(table, row, record) if whole else ():
-                self.engine.load(bodies.BODIES, place)
-        return size
-
-    def _find(self, bucket_id: bytes, key: bytes, whole: bool) -> Record:
-        """Return the record of a key. Any thread may call this."""
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
-        record = hints.load_row(view, RECORDS, row, key)
-        if whole:
-            record = bodies.join(view, RECORDS, row, record)
-        if self.hints.has_any():
-            copy = hints.load_row(view, hints.HELD, row, key)
-            if copy.has_history():
-                record = record.merge(bodies.join(view, hints.HELD, row, copy) if whole else copy)
-        return record if whole else record.strip()
-
-    def rows_to_send(self, wanted: Sequence[tuple[bytes, bytes]], bytes_max: int) -> list[bytes]:
-        """Return the rows of owned records with all their bodies, as `Pull` sends them.
-
-        `wanted` has bucket ids and keys. The last ones are left out when the rows before them have
-        `bytes_max` bytes. A key without a record has the row b"". A corrupt row is returned as it
-        is, so that the other node notices. Any thread may call this.
-        """
-        found: list[bytes] = []
-        size = 0
-        for bucket_id, key in wanted:
-            found.append(self._row_to_send(row_keys.row(bucket_id, key)))
-            size += len(found[-1])
-            if size >= bytes_max:
-                break
-        return found
-
-    def _row_to_send(self, row: bytes) -> bytes:
-        view = self.engine.view()
-        data = view.get(RECORDS, row) or b""
-        if not data:
-            return data
-        kept = stored_rows.decode(RECORDS, row, data)
-        if kept.is_corrupt or not bodies.is_separated(kept.record):
-            return data
-        try:
-            return RECORD_ROWS[RECORDS].encode(row, bodies.join(view, RECORDS, row, kept.record))
-        except Corrupt:
-            return CORRUPT_ROW
-
-    def read_owned_and_held(
-        self, bucket_id: bytes, key: bytes, *, whole: bool = True
-    ) -> tuple[Record, Record, tuple[str, ...]]:
-        """Return a key's owned record, the record held as fallback, and the targets of hints.
-
-        Unless `whole`, the versions come without their content.
-        """
-        view, row = self.engine.view(), row_keys.row(bucket_id, key)
-        owned, held = load_owned(view, bucket_id, key), hints.held_record(view, bucket_id, key)
-        if whole:
-            owned = bodies.join(view, RECORDS, row, owned)
-            held = bodies.join(view, hints.HELD, row, held)
-        else:
-            owned, held = owned.strip(), held.strip()
-        return owned, held, self.hints.targets_of(view, bucket_id, key)
-
-    def totals(self) -> tuple[int, int]:
-        """Return the number of owned keys with a live version, and the bytes of their versions."""
-        return accounting.totals(self.engine.view())
-
-    def bucket_sizes(self) -> dict[bytes, BucketSize]:
-        """Return what this node owns of each bucket, by bucket id."""
-        return accounting.bucket_sizes(self.engine.view())
+    # Writes.
 
     def store_client_write(
         self,
@@ -344,14 +160,14 @@ class RecordStore:
         """
         self.watches.key_touched(bucket_id, key)
         came = () if draft is None else (draft,)
-        row, table = row_keys.row(bucket_id, key), RECORDS if owner else hints.HELD
+        row = row_keys.row(bucket_id, key)
+        table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             if bucket_id in self.deleted_buckets:
                 raise NoSuchBucket(self.deleted_buckets[bucket_id])
-            mine, others = load_both(txn, effects, bucket_id, key)
-            old, known = (mine, mine) if owner else (others, others)
-            other, beside = (others, hints.HELD) if owner else (mine, RECORDS)
+            known = old = load_for_write(txn, effects, table, bucket_id, key)
+            other = load_for_write(txn, effects, beside, bucket_id, key)
             if other.has_history():
                 known = old.merge(bodies.join(txn, beside, row, other), latest=latest)
             blind = context is None and bool(claims.dots)
@@ -359,17 +175,15 @@ class RecordStore:
             new = write_version(txn, known, draft, actor, stamp, seen, latest, write)
             if blind and new is not known and not latest:
                 new = new.with_replaced(claims.writes, stamp)
-            new = new if new.has_history() else make_lost_tombstone(txn, table, row, actor, stamp)
             if not new.has_history():
-                return new  # A delete of a key that was never written leaves nothing to store.
+                new = make_lost_tombstone(txn, table, row, actor, stamp)
+                if new is EMPTY:
+                    return new  # A delete of a key that was never written leaves nothing to store.
             # The other replicas need the bodies of the siblings too.
             told = bodies.join(txn, table, row, new)
             if new is not old:
-                self.require_chunks(effects, old, new)
-                if owner:
-                    put_record(txn, effects, bucket_id, key, old, new)
-                else:
-                    hints.put_held_record(txn, effects, bucket_id, key, old, new)
+                require_chunks(self.chunks, effects, old, new)
+                put_record(txn, effects, table, bucket_id, key, old, new)
             for target in missed_by:
                 hints.put_hint(txn, effects, target, bucket_id, key)
             note_chunks(effects, came, new)
@@ -382,11 +196,8 @@ class RecordStore:
         self, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
     ) -> Deferred[Record]:
         """Merge a record from elsewhere into the owned one. The Deferred fires with the result."""
-        self._note_arrival(bucket_id, key, record)
-
-        def job(txn: Transaction, effects: CommitEffects) -> Record:
-            return self._merge(txn, effects, bucket_id, key, record, latest)
-
+        self.note_arrival(bucket_id, key, record)
+        job = partial(self._merge, (bucket_id, key, record, latest))
         return self.submit_versions(
             (bucket_id, key), record.versions, [RECORDS], job, latest=latest
         )
@@ -396,16 +207,16 @@ class RecordStore:
 
         An error that concerns the whole commit, such as a full disk, fails the Deferred.
         """
-        if any(has_many_chunks(record.versions) for _, _, record, _ in many):
+        if has_many_chunks([version for _, _, record, _ in many for version in record.versions]):
             return Deferred.fromCoroutine(self._merge_each(many))
         for bucket_id, key, record, _ in many:
-            self._note_arrival(bucket_id, key, record)
+            self.note_arrival(bucket_id, key, record)
 
         def job(txn: Transaction, effects: CommitEffects) -> list[Record | DynamoError]:
             outcomes: list[Record | DynamoError] = []
             for one in many:
                 try:
-                    outcomes.append(self._merge(txn, effects, *one))
+                    outcomes.append(self._merge(one, txn, effects))
                 except DynamoError as error:
                     outcomes.append(error)
             return outcomes
@@ -426,36 +237,13 @@ class RecordStore:
     ) -> Deferred[Record]:
         """Store a record and a hint for the owner `target`, which is down. If this node owns the
         key and has all of the record already, store only the hint."""
-        self._note_arrival(bucket_id, key, record)
+        self.note_arrival(bucket_id, key, record)
+        merging = bucket_id, key, record, latest
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            mine = stored_rows.look(txn, RECORDS, bucket_id, key)
             if bucket_id in self.deleted_buckets:
-                note_chunks(effects, record.versions, EMPTY)
-                if mine.record.has_history():
-                    # The record may belong to a later bucket, and the hint is the sign of that.
-                    hints.put_hint(txn, effects, target, bucket_id, key)
-                return EMPTY
-            if not mine.is_corrupt and mine.record.covers(record, latest=latest):
-                # A hint is delivered with the owned record, so a second copy is not needed.
-                hints.put_hint(txn, effects, target, bucket_id, key)
-                note_chunks(effects, record.versions, mine.record)
-                return mine.record
-            kept = stored_rows.look(txn, hints.HELD, bucket_id, key)
-            old = kept.record
-            new = old.merge(record, latest=latest)
-            if not new.has_same_versions(old) or kept.is_unmarked:
-                self.require_chunks(effects, old, new)
-                if not kept.is_corrupt:
-                    hints.put_held_record(txn, effects, bucket_id, key, old, new)
-                else:
-                    stored_rows.put_corrupted_row(
-                        txn, effects, hints.HELD, bucket_id, key, kept, new
-                    )
-            if new.has_history():
-                hints.put_hint(txn, effects, target, bucket_id, key)
-            note_chunks(effects, record.versions, new)
-            return new
+                return record_jobs.hold_late(txn, effects, merging, target)
+            return record_jobs.hold(txn, effects, self.chunks, merging, target)
 
         return self.submit_versions((bucket_id, key), record.versions, TABLES, job, latest=latest)
 
@@ -475,49 +263,23 @@ class RecordStore:
             frees_space=True,
         )
 
-    def load_range(self, bucket_id: bytes, after: bytes, limit: int) -> Deferred[None]:
-        """Read the next keys after `after` in another thread, so that they are in memory for
-        `scan`.
+    def _merge(self, merging: Merging, txn: Transaction, effects: CommitEffects) -> Record:
+        if merging[0] in self.deleted_buckets:
+            return record_jobs.merge_late(txn, effects, merging)
+        return record_jobs.merge(txn, effects, self.chunks, merging)
 
-        `scan` looks at one more key than its caller uses, so that one is read too.
-        """
+    def note_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
+        """Report a record from another node to the watches of its key and the hybrid clock."""
+        self.watches.key_touched(bucket_id, key)
+        for version in record.versions:
+            self.observe(version.stamp)
 
-        def read() -> None:
-            view = self.engine.view()
-            for table in TABLES:
-                deque(islice(row_keys.walk(view, table, bucket_id, after), limit + 1), maxlen=0)
+    def _met_damage(self, failure: Failure, bucket_id: bytes, key: bytes) -> Failure:
+        if failure.check(Corrupt):
+            self.request_repair(bucket_id, key)
+        return failure
 
-        return self.preloader.load(read)
-
-    def scan(
-        self, bucket_id: bytes, after: bytes, prefix: bytes, corrupt: set[bytes] | None = None
-    ) -> Iterator[tuple[bytes, Record]]:
-        """Yield the keys after `after` that begin with `prefix`, with their records, in byte order.
-
-        Owned records and those held as fallback are merged. The iterator is valid until control
-        returns to the reactor. If a record is corrupt, its key is added to `corrupt` and
-        comes with an empty record. Without such a set, this raises `Corrupt`.
-        """
-        view = self.engine.view()
-        start = max(after + b"\x00" if after else b"", prefix)
-        walks = [row_keys.walk(view, RECORDS, bucket_id, start)]
-        if self.hints.has_any():
-            walks.append(hints.walk_held(view, bucket_id, start))
-        for key, found in row_keys.in_step(walks):
-            if not key.startswith(prefix):
-                return
-            record = EMPTY
-            for i, data in found:
-                kept = stored_rows.decode(TABLES[i], row_keys.row(bucket_id, key), data)
-                if kept.is_corrupt:
-                    self.request_repair(bucket_id, key)
-                    if corrupt is not None:
-                        corrupt.add(key)
-                        record = EMPTY
-                        break
-                known = stored_rows.require(kept, key)
-                record = known if record is EMPTY else record.merge(known)
-            yield key, record
+    # Chunks.
 
     def discard(self, digests: Sequence[bytes]) -> Deferred[None]:
         """Delete those chunks that no committed record refers to. A chunk that an upload or
@@ -545,12 +307,6 @@ class RecordStore:
                 )
             )
 
-    def resume(self) -> None:
-        """Start a new actor epoch if the last process stopped while dots were reserved for other
-        nodes' writes. Call this when the node starts."""
-        if self.engine.view().get("meta", accounting.RESERVING) is not None:
-            self.engine.commit([frees_space(accounting.resume_actor_epoch)])
-
     def unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
         """Find the chunks that no record refers to. Another thread looks for them."""
 
@@ -565,62 +321,13 @@ class RecordStore:
         """Return those of the chunks that are not on this disk."""
         return tuple([digest for digest in digests if not self.chunks.has(digest)])
 
-    def require_chunks(self, effects: CommitEffects, old: Record, new: Record) -> None:
-        """Raise `MissingChunks` if `new` names chunks that `old` does not and that are not on this
-        disk. Call this before the record is written. `merge_all` goes on after such an error, and
-        undoes nothing."""
-        wanted = unchecked_chunks(effects, old, new)
-        if wanted:
-            missing = self.missing_chunks(wanted)
-            if missing:
-                raise MissingChunks(missing)
+    # Commits.
 
-    def _merge(
-        self,
-        txn: Transaction,
-        effects: CommitEffects,
-        bucket_id: bytes,
-        key: bytes,
-        record: Record,
-        latest: bool,
-    ) -> Record:
-        kept = stored_rows.look(txn, RECORDS, bucket_id, key)
-        old = kept.record
-        new = old.merge(record, latest=latest)
-        if bucket_id in self.deleted_buckets:
-            if record.is_tombstone() and old.has_history() and not kept.is_corrupt:
-                # Otherwise this node could bring the deleted file to a later bucket.
-                put_record(txn, effects, bucket_id, key, old, new)
-            if record.is_tombstone():
-                hints.merge_held_tombstone(txn, effects, bucket_id, key, record)
-            return EMPTY
-        if kept.is_corrupt:
-            self.require_chunks(effects, old, new)
-            restores = kept.is_unrecoverable and new.has_history()
-            replace = restore_row if restores else stored_rows.put_corrupted_row
-            replace(txn, effects, RECORDS, bucket_id, key, kept, new)
-        elif new is not old and not new.has_same_versions(old):
-            self.require_chunks(effects, old, new)
-            put_record(txn, effects, bucket_id, key, old, new)
-        if DECIDED in record.context and not kept.is_corrupt:
-            proposal_rows.close_proposal(txn, effects, bucket_id, key, new.context[DECIDED])
-        note_chunks(effects, record.versions, new)
-        return new
-
-    def _note_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
-        """Report that a record has arrived from another node."""
-        self.watches.key_touched(bucket_id, key)
-        self.note_stamps(record)
-
-    def _met_damage(self, failure: Failure, bucket_id: bytes, key: bytes) -> Failure:
-        if failure.check(Corrupt):
-            self.request_repair(bucket_id, key)
-        return failure
-
-    def note_stamps(self, record: Record) -> None:
-        """Report the stamps of a record from another node to the hybrid clock."""
-        for version in record.versions:
-            self.observe(version.stamp)
+    def resume(self) -> None:
+        """Start a new actor epoch if the last process stopped while dots were reserved for other
+        nodes' writes. Call this when the node starts."""
+        if self.engine.view().get("meta", accounting.RESERVING) is not None:
+            self.engine.commit([frees_space(accounting.resume_actor_epoch)])
 
     def submit_versions(
         self,
@@ -638,7 +345,7 @@ class RecordStore:
         """
         if has_many_chunks(came):
             return self.reference_jobs.store(place, came, tables, work, latest)
-        return self.submit(work, frees_space=all(each.deleted for each in came))
+        return self.submit(work, frees_space=all(map(_IS_DELETED, came)))
 
     def submit(
         self, work: Callable[[Transaction, CommitEffects], T], *, frees_space: bool, writes: int = 1
@@ -684,5 +391,6 @@ class RecordStore:
         unused = effects.unused
         for write, chunks in effects.arrived:
             unused += self.uses.store(write, chunks)
-        self.free(unused)
+        if unused:
+            self.free(unused)
         return result

@@ -29,7 +29,7 @@ from dynamo.storage.disk.chunks import Chunks
 from dynamo.storage.disk.engine import Engine, Transaction
 from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.preloader import Preloader
-from dynamo.storage.records import chunk_references, stored_rows
+from dynamo.storage.records import chunk_references, record_rows
 from dynamo.storage.records.accounting import ChunkLists, CommitEffects, PendingList
 
 T = TypeVar("T")
@@ -117,7 +117,7 @@ class ReferenceJobs:
         if self.is_deleted(place[0]):
             return [], []
         view = self.engine.view()
-        kept = [stored_rows.look(view, table, *place).record for table in tables]
+        kept = [record_rows.look(view, table, *place).record for table in tables]
         known = [chunks for record in kept for chunks in record.chunk_lists()]
         lists = [
             version.chunks

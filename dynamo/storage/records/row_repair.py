@@ -1,6 +1,6 @@
 """Jobs that repair corrupt rows.
 
-`dynamo.storage.records.stored_rows` says how a corrupt row is kept. Reads and the scrub find such
+`dynamo.storage.records.record_rows` says how a corrupt row is kept. Reads and the scrub find such
 rows. `dynamo.background.repair.corruption_repair` asks the other nodes for the records, and then
 calls the jobs here.
 """
@@ -15,8 +15,9 @@ from twisted.internet.defer import Deferred
 
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.storage.disk.engine import Transaction
-from dynamo.storage.records import accounting, bodies, hints, stored_rows
+from dynamo.storage.records import accounting, bodies, hints, record_rows
 from dynamo.storage.records.accounting import CommitEffects
+from dynamo.storage.records.chunk_references import require_chunks
 from dynamo.storage.records.record_rows import TABLES, restore_row
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire.row_codec import SCRUB_POSITION, ScrubPosition
@@ -33,11 +34,11 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> bool:
             found = [
-                (table, stored_rows.look_whole(txn, table, bucket_id, key)) for table in TABLES
+                (table, record_rows.look_whole(txn, table, bucket_id, key)) for table in TABLES
             ]
             for table, kept in found:
                 if kept.is_unmarked:
-                    stored_rows.put_corrupted_row(txn, effects, table, bucket_id, key, kept, EMPTY)
+                    record_rows.put_corrupted_row(txn, effects, table, bucket_id, key, kept, EMPTY)
             return any(kept.is_corrupt for _, kept in found)
 
         return self.records.submit(job, frees_space=True)
@@ -55,16 +56,15 @@ class RowRepair:
         def job(txn: Transaction, effects: CommitEffects) -> None:
             whole = []
             for table in TABLES:
-                kept = stored_rows.look(txn, table, bucket_id, key)
+                kept = record_rows.look(txn, table, bucket_id, key)
                 if kept.is_corrupt:
                     new = kept.record.merge(record, latest=latest)
-                    self.records.require_chunks(effects, kept.record, new)
+                    require_chunks(self.records.chunks, effects, kept.record, new)
                     whole.append((table, kept, new))
             for table, kept, new in whole:
                 restore_row(txn, effects, table, bucket_id, key, kept, new)
 
-        self.records.watches.key_touched(bucket_id, key)
-        self.records.note_stamps(record)
+        self.records.note_arrival(bucket_id, key, record)
         return self.records.submit_versions((bucket_id, key), record.versions, [], job)
 
     def leave_to_clients(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
@@ -72,10 +72,10 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
-                kept = stored_rows.look(txn, table, bucket_id, key)
+                kept = record_rows.look(txn, table, bucket_id, key)
                 if kept.is_corrupt and not kept.is_unrecoverable:
                     hopeless = msgspec.structs.replace(kept, is_unrecoverable=True)
-                    stored_rows.put_corrupted_row(
+                    record_rows.put_corrupted_row(
                         txn, effects, table, bucket_id, key, hopeless, kept.record
                     )
 
@@ -87,7 +87,7 @@ class RowRepair:
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
                 accounting.restore_references(
-                    txn, stored_rows.look(txn, table, bucket_id, key).record
+                    txn, record_rows.look(txn, table, bucket_id, key).record
                 )
 
         return self.records.submit(job, frees_space=True)

@@ -37,8 +37,8 @@ from dynamo.storage.records import (
     accounting,
     bodies,
     key_index,
+    record_rows,
     row_keys,
-    stored_rows,
     tombstone_index,
 )
 from dynamo.storage.records.accounting import CommitEffects
@@ -243,7 +243,7 @@ class Rebuild:
             return
         bucket_id, head = self._ranges.origin(row[: row_keys.BASE_BYTES])
         key = head + row[row_keys.BASE_BYTES :]
-        kept = stored_rows.look_whole(txn, table, bucket_id, key)
+        kept = record_rows.look_whole(txn, table, bucket_id, key)
         if table == "records" and not self._accept(txn, bucket_id, key, kept):
             return
         for digest in sorted(kept.record.chunk_digests()):
@@ -260,7 +260,7 @@ class Rebuild:
             self.losses.records += 1
 
     def _accept(
-        self, txn: Transaction, bucket_id: bytes, key: bytes, kept: stored_rows.StoredRecord
+        self, txn: Transaction, bucket_id: bytes, key: bytes, kept: record_rows.StoredRecord
     ) -> bool:
         """Return True if an owned record stays in the new store. Count it if it is not sound."""
         losses, is_only = self.losses, self._is_only_copy(bucket_id)
