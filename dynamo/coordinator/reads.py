@@ -34,7 +34,7 @@ from dynamo.core.versions.record import Context, Record
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
-from dynamo.storage.records.background_reads import BegunRead
+from dynamo.storage.records.record_reader import BegunRead
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire import peer_messages
 from dynamo.wire.peer_messages import PeerReply
@@ -303,24 +303,18 @@ class QuorumRead(Poll[str, PeerReply]):
         """
         full, records = not self._have_bytes, self._reader.records
         if full and self._terms.r > 1 and not self._replaces:
-            begun = records.background_reads.begin(*self._place)
+            begun = records.begin_read(*self._place)
             # If this copy counts only together with others, they have to be asked at once.
             if begun is not None and not self._members_awaited():
                 self._begun, self._have_bytes = begun, True
                 self.open.add(name)
                 return
-        if not records.must_load(*self._place, whole=full):
-            self._read_here(name, full)
-            return
-        self._have_bytes = True
-        self.open.add(name)
-        loaded = records.load([self._place], whole=full)
-        loaded.addCallback(lambda _: self._loaded(name, full)).addErrback(_not_loaded)
+        self._read_here(name, full)
 
     def _finish_begun(self) -> None:
         """Use this node's own copy, whose body the disk was reading meanwhile."""
         begun, self._begun = self._begun, None
-        if begun is None or self.is_over:
+        if begun is None:
             return
         name = self._reader.view.name
         try:
@@ -332,24 +326,37 @@ class QuorumRead(Poll[str, PeerReply]):
             self._have_bytes = bool(record.versions)
             self.tally.add_answer(name, record)
 
-    def _loaded(self, name: str, full: bool) -> None:
-        if not self.is_over:
-            self._read_here(name, full)
-            self.go_on()
-
     def _read_here(self, name: str, full: bool) -> None:
-        records = self._reader.records
         try:
-            if self._replaces:
-                record, _ = records.read_replaced(*self._place, whole=full)
-            else:
-                record = records.read(*self._place, whole=full)
+            found = self._reader.records.fetch(*self._place, whole=full, replaces=self._replaces)
         except Corrupt as error:
-            self.tally.add_fault(name, str(error))
-            self._have_bytes = self._have_bytes and not full
-            if name not in self.tally.aside:
-                self.ask_next()
+            self._own_is_corrupt(str(error), name, full)
             return
+        if isinstance(found, Record):
+            self._take_own(found, name, full)
+            return
+        self._have_bytes = True
+        self.open.add(name)
+        found.addBoth(self._loaded, name, full).addErrback(_not_loaded)
+
+    def _loaded(self, found: Record | Failure, name: str, full: bool) -> None:
+        if isinstance(found, Failure):
+            found.trap(Corrupt)
+        if self.is_over:
+            return
+        if isinstance(found, Failure):
+            self._own_is_corrupt(str(found.value), name, full)
+        else:
+            self._take_own(found, name, full)
+        self.go_on()
+
+    def _own_is_corrupt(self, why: str, name: str, full: bool) -> None:
+        self.tally.add_fault(name, why)
+        self._have_bytes = self._have_bytes and not full
+        if name not in self.tally.aside:
+            self.ask_next()
+
+    def _take_own(self, record: Record, name: str, full: bool) -> None:
         if full:
             self._have_bytes = bool(record.versions)
         awaiting = self._members_awaited()
@@ -374,6 +381,9 @@ class QuorumRead(Poll[str, PeerReply]):
         self._reader.counted("read", "failed")
         self.tally.add_fault(name, str(error))
         Poll.note_error(self, name, error)
+
+    def finish(self) -> None:
+        self._finish_begun()  # The time may be up before any other node has answered.
 
     def note_silence(self, left_s: float) -> float:
         self._finish_begun()

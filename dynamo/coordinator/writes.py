@@ -315,8 +315,7 @@ class WriteCoordinator:
             raise NotReady(self.replication.view.why_not_joined())
         await self.reserver.ready()
         place, lost, records = (op.bucket_id, op.key), None, self.replication.records
-        if records.must_load(*place, whole=False):
-            await records.load([place], whole=False)
+        await records.wait_until_loaded(*place)
         lacked = self.owners_with_missed_writes(*place)
         if lacked and (op.context is None or op.latest):
             lost = await self._read_from_others(op.bucket_id, op.key, lacked, op.latest, whole=True)

@@ -7,6 +7,7 @@ need the coordinator, because this layer must not import it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
@@ -30,8 +31,6 @@ from dynamo.wire.proposal_messages import Promised
 
 Handler = Callable[[Any], Any]
 """Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
-OneKey = peer_messages.Read | peer_messages.Inspect | peer_messages.StampRead
-"""The requests about the stored record of one key."""
 
 SCAN_LIMIT = 2000
 SCAN_BYTES = 2 * 1024 * 1024
@@ -73,7 +72,7 @@ class LocalReplica:
         self._on_chunk_written = on_chunk_written
         self._last_stamp = last_stamp
         self.handlers: dict[type[PeerRequest], Handler] = {
-            peer_messages.Read: lambda op: self._when_loaded(op, op.full, self._read),
+            peer_messages.Read: self._read,
             peer_messages.Merge: self._merge,
             peer_messages.Scan: self._scan_loaded,
             peer_messages.BucketRead: self._bucket_read,
@@ -82,8 +81,8 @@ class LocalReplica:
             peer_messages.BucketSizes: self._bucket_sizes,
             peer_messages.ChunksMissing: self._chunks_missing,
             peer_messages.ChunksDiscard: self._chunks_discard,
-            peer_messages.Inspect: lambda op: self._when_loaded(op, False, self._inspect),
-            peer_messages.StampRead: lambda op: self._when_loaded(op, False, self._stamps),
+            peer_messages.Inspect: self._inspect_loaded,
+            peer_messages.StampRead: self._stamps_loaded,
         }
 
     @property
@@ -194,27 +193,19 @@ class LocalReplica:
             self._on_chunk_unreadable(digest, failure.value)
         return failure
 
-    def _when_loaded(
-        self, op: OneKey, full: bool, answer: Callable[[Any], PeerReply]
-    ) -> PeerReply | Deferred[PeerReply]:
-        """Answer a request about one key. If the disk is slow, another thread reads it first."""
-        records = self._records
-        if not records.must_load(op.bucket_id, op.key, whole=full):
-            return answer(op)
-        keys = [(op.bucket_id, op.key)]
-        if isinstance(op, peer_messages.StampRead):
-            keys += [(bucket_id, key) for bucket_id, key, _ in op.others]
-        loaded = records.load(keys, whole=full)
-        return loaded.addCallback(lambda _: answer(op))
+    def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
+        found = self._records.fetch(op.bucket_id, op.key, whole=op.full, replaces=op.replaces)
+        if isinstance(found, Record):
+            return self._read_reply(found, op)
+        return found.addCallback(self._read_reply, op)
 
-    def _read(self, op: peer_messages.Read) -> PeerReply:
-        records = self._records
-        if op.replaces:
-            record, _ = records.read_replaced(op.bucket_id, op.key, whole=op.full)
-        else:
-            record = records.read(op.bucket_id, op.key, whole=op.full)
+    def _read_reply(self, record: Record, op: peer_messages.Read) -> PeerReply:
         awaits = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
         return peer_messages.ReadReply(record, awaits)
+
+    def _stamps_loaded(self, op: peer_messages.StampRead) -> PeerReply | Deferred[PeerReply]:
+        wanted = [(op.bucket_id, op.key)] + [(bucket_id, key) for bucket_id, key, _ in op.others]
+        return self._records.when_loaded(wanted, partial(self._stamps, op))
 
     def _stamps(self, op: peer_messages.StampRead) -> PeerReply:
         if not op.others:
@@ -264,11 +255,8 @@ class LocalReplica:
         return peer_messages.MergeReply(outcome.context)
 
     def _scan_loaded(self, op: peer_messages.Scan) -> PeerReply | Deferred[PeerReply]:
-        if not self._records.preloader.is_needed:
-            return self._scan(op)
         start, limit = max(op.after, op.prefix), min(op.limit, SCAN_LIMIT)
-        loaded = self._records.load_range(op.bucket_id, start, limit)
-        return loaded.addCallback(lambda _: self._scan(op))
+        return self._records.when_range_loaded(op.bucket_id, start, limit, partial(self._scan, op))
 
     def _scan(self, op: peer_messages.Scan) -> PeerReply:
         entries: list[tuple[bytes, Record]] = []
@@ -323,6 +311,9 @@ class LocalReplica:
         # A large file has so many chunks that the writes of this batch must not wait for them.
         self._records.free(op.digests)
         return peer_messages.ChunksReply(())
+
+    def _inspect_loaded(self, op: peer_messages.Inspect) -> PeerReply | Deferred[PeerReply]:
+        return self._records.when_loaded([(op.bucket_id, op.key)], partial(self._inspect, op))
 
     def _inspect(self, op: peer_messages.Inspect) -> PeerReply:
         owned, held, targets = self._records.read_owned_and_held(op.bucket_id, op.key, whole=False)

@@ -13,7 +13,7 @@ from dynamo.core.versions.record import RETRIED_MS
 from dynamo.errors import DynamoError
 from dynamo.sim.world.world import World
 from dynamo.storage.records import tombstone_index
-from dynamo.storage.records.stored_rows import decode
+from dynamo.storage.records.record_rows import decode
 from dynamo.wire import peer_messages
 from tests.support.cluster import Body
 from tests.support.random_seeds import make_seeds
