@@ -156,9 +156,6 @@ class Figures:
     cpu: float = 0.0
     """Mean CPU use of a node at rest (1: a whole core)."""
 
-    rss: float = 0.0
-    """Median resident memory of a node at rest, in MiB."""
-
     victims: set[str] = field(default_factory=set)
     """Nodes that were killed."""
 
@@ -216,7 +213,6 @@ def rest(cluster: Cluster, figures: Figures, seconds: float) -> None:
     after, took = cluster.counters(), time.monotonic() - began
     used = [p.cpu() - was for p, was in zip(processes, cpu, strict=True)]
     figures.cpu = sum(used) / took / len(used)
-    figures.rss = statistics.median(p.memory()["VmRSS"] for p in processes) / 2**20
     for name, (packets, size) in before.items():
         sent = after[name][0] - packets
         figures.packets.append(sent / took)
@@ -319,8 +315,8 @@ def table(all_figures: Sequence[Figures], count: int) -> str:
             values = f.packets if what == "packets" else f.bytes
             cells.append(three(values, digits) + mark(what, f.profile, statistics.median(values)))
         rows.append(f"| UDP at rest, {what}/s sent per member | " + " | ".join(cells) + " |")
-    cells = [f"{f.cpu:.2%}, {f.rss:.0f} MiB" for f in all_figures]
-    rows.append("| CPU per member at rest, resident | " + " | ".join(cells) + " |")
+    cells = [f"{f.cpu:.2%}" for f in all_figures]
+    rows.append("| CPU per member at rest | " + " | ".join(cells) + " |")
     cells = [", ".join(f.false) or "none" for f in all_figures]
     rows.append("| suspected or failed without cause | " + " | ".join(cells) + " |")
     return "\n".join(rows)
