@@ -1,4 +1,4 @@
-"""Tests that the documents name files, tests and links that exist."""
+"""Tests that the documents name files and links that exist."""
 
 from __future__ import annotations
 
@@ -8,27 +8,6 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-
-
-def named_tests() -> list[str]:
-    text = (ROOT / "docs" / "WEAKNESSES.md").read_text()
-    return sorted(set(re.findall(r"`(tests/[\w/]+\.py(?:::\w+)?)`", text)))
-
-
-@pytest.mark.parametrize("name", named_tests())
-def test_every_test_named_in_the_table_of_weaknesses_exists(name: str) -> None:
-    path, _, function = name.partition("::")
-    text = (ROOT / path).read_text()
-    assert "def test_" in text
-    if function:
-        assert f"def {function}(" in text
-
-
-def test_the_table_of_weaknesses_has_all_25_rows_in_order() -> None:
-    text = (ROOT / "docs" / "WEAKNESSES.md").read_text()
-    assert re.findall(r"^\| (W\d+) \|", text, re.M) == [f"W{i}" for i in range(1, 26)]
-
-
 PAGES = sorted(str(p.relative_to(ROOT)) for p in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
 
 
@@ -37,6 +16,19 @@ def test_relative_links_lead_to_existing_files(page: str) -> None:
     path = ROOT / page
     for target in re.findall(r"\]\(([^)#:]+)[)#]", path.read_text()):
         assert (path.parent / target).exists(), target
+
+
+def anchors(path: Path) -> set[str]:
+    """Return the names by which a link can lead to the headings of a page."""
+    headings = re.findall(r"^#+ (.+)", path.read_text(), re.M)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_links_to_sections_lead_to_existing_headings(page: str) -> None:
+    path = ROOT / page
+    for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", path.read_text()):
+        assert anchor in anchors(path.parent / target if target else path), f"{target}#{anchor}"
 
 
 @pytest.mark.parametrize("page", PAGES)

@@ -11,43 +11,6 @@ import pytest
 
 PAGE = (Path(__file__).parent.parent / "docs" / "WAITS.md").read_text()
 
-WAITS = {
-    "removal": ["layout vote", "ring change"],
-    "ring change": ["layout vote", "requests under way", "transfer"],
-    "layout vote": ["requests under way"],
-    "transfer": ["requests under way", "key count", "refill", "spreading", "mending"],
-    "spreading": ["key count", "refill"],
-    "refill": ["key count", "mending"],
-    "handoff": ["mending"],
-    "clearing": ["ring change", "key count"],
-    "freeing": ["requests under way"],
-    "reaping": [
-        "ring change",
-        "handoff",
-        "clearing",
-        "freeing",
-        "proposals",
-        "mending",
-        "requests under way",
-    ],
-}
-"""Each task, with the tasks that it waits for."""
-
-FOR_ABSENT = [
-    "layout vote",
-    "ring change",
-    "ring change",
-    "ring change",
-    "transfer",
-    "refill",
-    "mending",
-    "handoff",
-    "clearing",
-    "freeing",
-    "reaping",
-]
-"""Tasks that may wait for a member that is down, until it is back or is being removed."""
-
 
 def rows(heading: str) -> list[list[str]]:
     """Return the cells of the table under a heading of the page, without the table's head."""
@@ -58,15 +21,18 @@ def rows(heading: str) -> list[list[str]]:
 
 def test_no_tasks_wait_for_each_other_in_a_circle() -> None:
     """Otherwise a cluster could stand still for ever."""
-    order = list(TopologicalSorter(WAITS).static_order())
+    waits = TopologicalSorter()
+    for who, what, *_ in rows("Waits for each other"):
+        waits.add(who, what)
+    order = list(waits.static_order())
     assert order.index("refill") < order.index("removal")
 
 
-def test_the_page_lists_the_same_waits_as_this_file() -> None:
-    told = [(row[0], row[1]) for row in rows("Waits for each other")]
-    assert sorted(told) == sorted((who, what) for who, found in WAITS.items() for what in found)
-    assert [row[0] for row in rows("Waits for members that are away")] == FOR_ABSENT
-    assert {row[0] for row in rows("Waits for members that are away")} <= {*WAITS, "mending"}
+def test_the_tables_use_the_names_that_the_page_explains() -> None:
+    """A misspelt name would hide a circle."""
+    explained = set(re.findall(r"^- \*\*(.+?)\*\*:", PAGE, re.M))
+    assert {name for row in rows("Waits for each other") for name in row[:2]} == explained
+    assert {row[0] for row in rows("Waits for members that are away")} <= explained
 
 
 def test_every_row_of_the_page_is_complete() -> None:

@@ -2,6 +2,16 @@
 
 A new mutant belongs into the module of its subject (`of_*.py`) or into a new one. It needs a probe,
 as described in `tests.mutants.probes`, and an entry in `tests.mutants.seeds`.
+
+Some faults need two edits, because two precautions make up for each other:
+
+- A removed member that is back hands over no hints, and does not claim to use the last layout, so
+  others would refuse them (`removed-member-speaks`, `stale-sender-accepted`).
+- A step of a ring change waits for what each member says it has, and for one new owner of each
+  partition (`switch-before-synced`).
+- Members are waited for before a step, and before any proposal (`next-before-all-use-the-last`).
+- A step waits for a new owner of each partition, and for owners that may be cut off. With one copy,
+  both are often the same member (`only-copy-left-behind`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The seeds that are known to find each mutant. They are tried first, which saves time.
 
 If the simulator draws other plans, these seeds may no longer find their mutants. Then `python -m
-tests.mutants` tries other seeds and prints the one that works. Enter that one here.
+tests.mutants` tries other seeds and prints the one that works. Enter that one here. If no
+seed is known, only the mutant's probe shows it.
 """
 
 from __future__ import annotations

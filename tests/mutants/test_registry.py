@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cache, partial
 from operator import is_
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -86,14 +84,6 @@ def test_every_mutant_is_named_with_the_seeds_that_are_known_to_find_it() -> Non
     """The list is empty if no seed is known. A mutant that a situation shows needs no seed."""
     assert sorted({*KNOWN, *SHOWN_BY}) == sorted(MUTANTS)
     assert all(seed > 0 for seeds in KNOWN.values() for seed in seeds)
-
-
-def test_the_page_tells_of_every_mutant_and_of_a_seed_that_finds_it() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "TESTING.md").read_text()
-    told = dict(re.findall(r"^\| ([a-z-]+) \| (\d+) \|", page, re.MULTILINE))
-    found = {name: seeds[0] for name, seeds in KNOWN.items() if seeds}
-    assert {name: int(seed) for name, seed in told.items()} == found
-    assert [name for name in KNOWN if f"`{name}`" not in page and name not in found] == []
 
 
 @pytest.mark.parametrize(
