@@ -105,8 +105,10 @@ def test_the_first_key_is_shown_though_the_first_try_to_make_it_failed(is_named:
 
         assert cluster.schedule.run_while(lambda: not is_half_made(), cluster.schedule.now + 30)
         cluster.apart("n1")
+        cluster.link("n1", "n2").deaf = True  # An answer that n2 is about to give is lost too.
         cluster.pass_time(30)
         assert lines == []
+        cluster.link("n1", "n2").deaf = False
         cluster.heal()
         cluster.pass_time(LATER_S)
     first = cluster.nodes["n1"].buckets.access.first_key

@@ -126,7 +126,7 @@ def test_a_node_that_cannot_use_its_folder_says_what_to_do(
 
     node = world_of().node("n1")
     monkeypatch.setattr(node, "build", fail)
-    with pytest.raises(SystemExit, match=f"/data cannot be used .*{advice}, or set node.data_dir"):
+    with pytest.raises(SystemExit, match=f"/data cannot be used .*{advice}\\.$"):
         node.startService()
 
 

@@ -405,18 +405,20 @@ class TestCluster:
 
     def bodies(self, at: str, key: str, **options: Any) -> list[bytes]:
         """Read a key through the node `at`. Return the bodies of its siblings, newest first."""
-        count = len(self.live(at, key, **options))
-        return [self.stream(at, key, n, **options) for n in range(count)]
+        found = self.get(at, key, **options)
+        return [self._body(at, found, shown) for shown in found.record.siblings()]
 
     def live(self, at: str, key: str, **options: Any) -> Any:
         return self.get(at, key, **options).record.siblings()
 
     def stream(self, at: str, key: str, version: int = 0, **options: Any) -> bytes:
+        found = self.get(at, key, **options)
+        return self._body(at, found, found.record.siblings()[version])
+
+    def _body(self, at: str, found: Any, shown: Any) -> bytes:
         async def read() -> bytes:
-            coordinator = self.nodes[at].coordinator
-            found = await coordinator.get("b", key, options=RequestOptions(**options))
-            shown = found.record.siblings()[version]
-            return b"".join([p async for p in coordinator.stream(found, shown, 0, shown.size)])
+            pieces = self.nodes[at].coordinator.stream(found, shown, 0, shown.size)
+            return b"".join([piece async for piece in pieces])
 
         return self.run(read())
 
