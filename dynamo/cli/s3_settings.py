@@ -1,7 +1,6 @@
 """The settings with which S3 clients find a cluster: a ready text for each client.
 
-`docs/S3.md` shows the same texts. The tests in `tests/clients` run the clients with them, but not
-mc.
+The tests in `tests/clients` run the clients with these texts, but not mc.
 """
 
 from __future__ import annotations
