@@ -4,11 +4,12 @@ them."""
 from __future__ import annotations
 
 from base64 import b64encode
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from dynamo.sim.clients import requests
+from dynamo.sim.clients.client import SimulatedClient, where
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.clients.races import EXACT
 from dynamo.sim.clients.workload import BUCKETS
@@ -23,9 +24,6 @@ from dynamo.sim.world.history import (
     body_of,
 )
 from dynamo.sim.world.plan import Operation
-
-if TYPE_CHECKING:
-    from dynamo.sim.clients.clients import SimulatedClient
 
 PAGE = 7
 PAGES_MAX = 50
@@ -303,10 +301,6 @@ def _write_request(history: History, operation: Operation, write: Write) -> byte
         return requests.on_object(b"DELETE", bucket, key, options, headers)
     headers.append((b"X-Dynamo-Meta-id", write.id.encode()))
     return requests.on_object(b"PUT", bucket, key, options, headers, write.body)
-
-
-def where(operation: Operation) -> str:
-    return f"{operation.bucket}/{operation.key[:40]}"
 
 
 OPERATIONS: dict[str, Any] = {

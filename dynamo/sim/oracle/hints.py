@@ -7,19 +7,18 @@ have given the data to the owners. Then these must know it, or other hints must 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any, Protocol
 
 import attrs
 
 from dynamo.core.versions.record import Context, Record
 from dynamo.errors import Corrupt
-from dynamo.sim.oracle.disk_mirror import covers
+from dynamo.sim.oracle.disk_mirror import Mirror, covers
+from dynamo.sim.oracle.visibility import Losses
 from dynamo.sim.world.schedule import START_S
 from dynamo.storage.records import row_keys
 from dynamo.wire.row_codec import HINT
-
-if TYPE_CHECKING:
-    from dynamo.sim.oracle.disk_registry import DiskRegistry
 
 Place = tuple[str, bytes]
 """A node, and the row of a hint on its drive."""
@@ -40,11 +39,31 @@ class Note:
     """Time of that commit, in virtual seconds."""
 
 
+class Drives(Protocol):
+    """The part of `DiskRegistry` that the checks of hints use."""
+
+    mirrors: dict[str, Mirror]
+    losses: Losses
+    now: Callable[[], float]
+    owners: Callable[[bytes], tuple[str, ...]]
+
+    @property
+    def held(self) -> Callable[[str], None]: ...
+
+    def broken(self, invariant: str, text: str) -> None: ...
+
+    def hinted(self, row: bytes, target: str) -> list[str]: ...
+
+    def target(self, hint: bytes) -> str: ...
+
+    def told(self, row: bytes) -> str: ...
+
+
 @attrs.define(eq=False)
 class HintChecks:
     """The hints on all drives, and the checks when they go."""
 
-    registry: DiskRegistry
+    registry: Drives
     _notes: dict[Place, Note] = attrs.field(factory=dict)
 
     def committed(self, name: str, changes: Any) -> None:

@@ -11,20 +11,31 @@ If a new owner was down, it is checked when it is back and reports that it is co
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 
 from dynamo.core.layout.layout import Layout
+from dynamo.core.ring.ring import RingMember
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, knows
-from dynamo.sim.oracle.operations import name
+from dynamo.sim.oracle.operations import OperationChecks, name
 from dynamo.sim.oracle.visibility import Dot
 from dynamo.sim.world.history import Write
+from dynamo.sim.world.world import World
 
-if TYPE_CHECKING:
-    from dynamo.sim.oracle.ring_changes import RingChecks
+
+class AdoptedLayouts(Protocol):
+    """The part of `RingChecks` that the checks of moved data use."""
+
+    world: World
+    live: OperationChecks
+    latest: Layout
+
+    def owners(self, row: bytes) -> tuple[str, ...]: ...
+
+    def owners_by(self, members: tuple[RingMember, ...], row: bytes) -> tuple[str, ...]: ...
 
 
 @attrs.frozen
@@ -41,7 +52,7 @@ class Debt:
 class OwnershipTransferChecks:
     """The checks of the data that a change of the ring moves."""
 
-    rings: RingChecks
+    rings: AdoptedLayouts
     before: float = float("-inf")
     """Last time at which a live node used an older layout than the pending one. Data that was on a
     disk by then must move."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.address import IPv4Address
 from twisted.internet.base import BaseConnector
@@ -13,18 +13,15 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from dynamo.sim.world.network import Machine, Network
+from dynamo.sim.world.network import Machine, Network, SocketOwner
 from dynamo.sim.world.tcp import TcpEndpoint
 from dynamo.sim.world.tcp_pipe import RESET
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.reactor import Reactor
 
 
 class Connector(BaseConnector):
     """An attempt to connect. If it succeeds, this object stands for the connection."""
 
-    def __init__(self, reactor: Reactor, host: str, port: int, factory: Any, timeout: float):
+    def __init__(self, reactor: SocketOwner, host: str, port: int, factory: Any, timeout: float):
         super().__init__(factory, timeout, reactor)  # type: ignore[arg-type]
         self._host, self._port = host, port
 
@@ -161,7 +158,7 @@ class _Greeting:
 class StreamPort:
     """A listening TCP port."""
 
-    def __init__(self, reactor: Reactor, port: int, factory: Any, backlog: int = 50) -> None:
+    def __init__(self, reactor: SocketOwner, port: int, factory: Any, backlog: int = 50) -> None:
         self.reactor = reactor
         self._machine = reactor.machine
         self._port = port

@@ -10,17 +10,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol
 
 import attrs
 
 from dynamo.sim.world.schedule import Call, Schedule
 from dynamo.sim.world.trace import Trace
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.connections import StreamPort
-    from dynamo.sim.world.tcp import TcpEndpoint
-    from dynamo.sim.world.udp import DatagramPort
 
 GIVE_UP_S = 924.6
 """Seconds until the sender of a blocked stream learns that the connection is lost. Linux tries at
@@ -95,12 +90,12 @@ class Machine:
         still accepts connections, and keeps incoming data until its buffers are full."""
         self.burden = 0.0
         """Seconds of work that each event costs the process. This makes a machine slow."""
-        self.udp: dict[int, DatagramPort] = {}
-        """The open UDP ports by number."""
-        self.tcp: dict[int, StreamPort] = {}
-        """The listening TCP ports by number."""
-        self.ends: dict[TcpEndpoint, None] = {}
-        """This machine's ends of its TCP connections."""
+        self.udp: dict[int, Any] = {}
+        """Each open `DatagramPort` by its number."""
+        self.tcp: dict[int, Any] = {}
+        """Each listening `StreamPort` by its number."""
+        self.ends: dict[Any, None] = {}
+        """This machine's `TcpEndpoint` of each of its connections."""
         self._busy_until = 0.0
         self._held: list[Call] = []
         self._ephemeral = EPHEMERAL
@@ -162,6 +157,16 @@ class Machine:
                 return False
             self._busy_until = schedule.now + self.burden
         return True
+
+
+class SocketOwner(Protocol):
+    """The process on a machine, as far as its sockets know it."""
+
+    machine: Machine
+    dead: bool
+
+    def soon(self, act: Callable[..., Any], *arguments: Any) -> None:
+        """Run `act` in the next turn of the process, because something happened at a socket."""
 
 
 class Network:
@@ -248,7 +253,7 @@ class Network:
         """Draw the time that one packet takes, in seconds."""
         return path.latency + path.jitter * self.rng.random()
 
-    def between(self, here: Machine, there: Machine) -> list[TcpEndpoint]:
+    def between(self, here: Machine, there: Machine) -> list[Any]:
         """Return the ends at `here` of all connections between two machines."""
         return [end for end in here.ends if end.far_machine is there]
 

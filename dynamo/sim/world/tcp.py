@@ -10,9 +10,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.address import IPv4Address
+from twisted.internet.base import BaseConnector
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import (
     IConsumer,
@@ -24,12 +25,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.sim.world.message_text import stream_text
-from dynamo.sim.world.network import Machine
+from dynamo.sim.world.network import Machine, SocketOwner
 from dynamo.sim.world.tcp_pipe import FIN, RESET, WINDOW_BYTES, Pipe
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.connections import Connector
-    from dynamo.sim.world.reactor import Reactor
 
 READ_BYTES = 64 * 1024
 """Most bytes that a protocol receives at once, as in Twisted's reactors."""
@@ -43,14 +40,14 @@ class TcpEndpoint:
     # here.
     SEND_LIMIT = bufferSize = 64 * 1024
 
-    def __init__(self, reactor: Reactor, here: IPv4Address, there: IPv4Address) -> None:
+    def __init__(self, reactor: SocketOwner, here: IPv4Address, there: IPv4Address) -> None:
         self.reactor = reactor
         self.machine: Machine = reactor.machine
         self.network = self.machine.network
         self.far_machine = self.network.machines[there.host]
         self._here, self._there = here, there
         self.protocol: Any = None
-        self.connector: Connector | None = None
+        self.connector: BaseConnector | None = None
         self.connected = False
         self.is_server = False
         """True if the other end has opened this connection."""

@@ -6,7 +6,7 @@ Datagrams may be delayed, lost, doubled or reordered, depending on the link.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, succeed
@@ -14,9 +14,7 @@ from twisted.internet.interfaces import IListeningPort, IUDPTransport
 from zope.interface import implementer
 
 from dynamo.sim.world.message_text import datagram_text
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.reactor import Reactor
+from dynamo.sim.world.network import SocketOwner
 
 PAYLOAD_MAX = 65507
 """The longest payload of a UDP datagram over IPv4."""
@@ -33,7 +31,7 @@ PACKET_BYTES = 768
 class DatagramPort:
     """An open UDP port, which is also the transport of its protocol."""
 
-    def __init__(self, reactor: Reactor, port: int, protocol: Any) -> None:
+    def __init__(self, reactor: SocketOwner, port: int, protocol: Any) -> None:
         self._reactor = reactor
         self._machine = reactor.machine
         self._network = reactor.machine.network
