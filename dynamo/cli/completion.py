@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dynamo.cli.node_client import quoted
-from dynamo.cli.places import read_path
 from dynamo.cli.session import Session
 
 if TYPE_CHECKING:
@@ -37,13 +36,15 @@ def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[st
     """Return the buckets, folders and files whose names begin with `incomplete`."""
     if "/" not in incomplete:
         buckets = _ask(ctx, "/v1/buckets", "buckets")
-        return _items((f"{bucket['name']}/" for bucket in buckets), incomplete)
-    place = read_path(incomplete)
-    url = f"/v1/buckets/{quoted(place.bucket)}/objects"
-    query = f"?prefix={quoted(place.key)}&delimiter=/&limit={NAMES_MAX}"
+        return _items((f"{each['name']}/" for each in buckets), incomplete)
+    bucket, _, prefix = incomplete.partition("/")
+    if not bucket:
+        return []
+    url = f"/v1/buckets/{quoted(bucket)}/objects"
+    query = f"?prefix={quoted(prefix)}&delimiter=/&limit={NAMES_MAX}"
     files = _ask(ctx, url + query, "objects", "prefixes")
     keys = (each if isinstance(each, str) else each["key"] for each in files)
-    return _items((f"{place.bucket}/{key}" for key in keys), incomplete)
+    return _items((f"{bucket}/{key}" for key in keys), incomplete)
 
 
 def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:

@@ -499,6 +499,7 @@ class Node(Service):
             self._ending_certificates(),
             RoomWatch(self.room_store, self.coordinator.totals, self.buckets, self.node_state),
         )
+        layouts = self.view.layouts
         peer = PeerApi(
             self.local,
             self.signer,
@@ -508,7 +509,7 @@ class Node(Service):
             self.identity.origin,
             self._heard,
             self.tombstone_responder.fences,
-            lambda: (self.view.layout.version, self._min_layout()),
+            lambda: (layouts.layout.version, layouts.min_layout),
             self.protocol,
         )
         observers = self.metrics.request_answered, self.background.admission.request_waited
@@ -604,7 +605,7 @@ class Node(Service):
             wall_clock=self._wall_clock,
             signer=self.signer,
             timeout=self.config.limits.request_timeout,
-            evidence=lambda who, ok: self.view.report_request(who, ok),
+            evidence=self.view.report_request,
             origin=self.identity.origin,
             heard=self._heard,
             filled=self._filled,

@@ -6,13 +6,14 @@ after the comparison: it lists the keys that differ, and copies their records an
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList
 
 from dynamo.background.repair.partition_sync import PartitionSync
 from dynamo.core.layout.data_requirements import Moving
+from dynamo.core.repair.progress import RecoveryProgress
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
 from dynamo.log import make_logger
 from dynamo.storage.records import row_keys
@@ -21,20 +22,29 @@ from dynamo.storage.records.record_rows import RECORDS
 from dynamo.wire import peer_messages
 from dynamo.wire.row_codec import RECORD_ROWS
 
-if TYPE_CHECKING:
-    from dynamo.background.rebalance.partition_pull import PartitionPuller
-
 KEYS_AT_ONCE = 32
 """Keys in one request. Their records are also written in one job."""
 
 log = make_logger()
 
 
+class Puller(Protocol):
+    """The worker that runs the passes, and keeps the limits and counts that they share."""
+
+    state: RecoveryProgress
+
+    def limit_share(self, peer: str, share: float) -> None:
+        """Note which share of its time a member allows for background work, from 0 to 1."""
+
+    async def fetch(self, digest: bytes, peer: str) -> int:
+        """Copy a chunk to this disk, from `peer` or any other member. Return its size in bytes."""
+
+
 @attrs.define(eq=False)
 class PartitionPull(PartitionSync):
     """A partition that is being copied from `peer`."""
 
-    puller: PartitionPuller = attrs.field(kw_only=True)
+    puller: Puller = attrs.field(kw_only=True)
     leaves_at_once: int = 256
     began: float | None = None
     """Time when the first step began, in seconds of the clock that `now` is read from."""
