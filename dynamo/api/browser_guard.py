@@ -30,6 +30,9 @@ Guard = Callable[[RequestHead], None]
 HOSTS_MAX = 1000
 """Valid values of the header `Host` that are remembered."""
 
+FROM_PAGES = frozenset((b"origin", b"sec-fetch-site"))
+"""The headers in which a browser names the page that asks."""
+
 _OWN_SITE = frozenset((b"same-origin", b"none"))
 _PORT = re.compile(r":[0-9]*\Z")
 _DEFAULT_PORT = {"http": ":80", "https": ":443"}
@@ -69,7 +72,7 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
     def check(head: RequestHead) -> None:
         sent = head.fields.get(b"host", b"")
         require_own(sent)
-        if head.method in SAFE_METHODS:
+        if head.method in SAFE_METHODS or FROM_PAGES.isdisjoint(head.fields):
             return
         if _asked_by_other_site(head.fields, sent, known):
             raise BadRequest("other_site", "A web page of another site may not change anything.")
@@ -87,15 +90,16 @@ def guard_s3(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
     """
     known = frozenset(_without_dot(name.lower()) for name in names)
 
-    def check(head: RequestHead) -> None:
-        host = _text(head.fields.get(b"host", b""))
+    @lru_cache(maxsize=HOSTS_MAX)
+    def require_own(sent: bytes) -> None:
+        host = _text(sent)
         _require_port(host, other_ports)
         parents = _without_dot(_PORT.sub("", host)).split(".")
         is_bucket = any(".".join(parents[at:]) in known for at in range(1, len(parents)))
         if host and not is_bucket and not _is_own(host, known):
             raise _misdirected(host)
 
-    return check
+    return lambda head: require_own(head.fields.get(b"host", b""))
 
 
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
@@ -131,7 +135,7 @@ def require_json(fields: Mapping[bytes, bytes]) -> None:
     asks the node for permission (CORS preflight), which the node never gives.
     """
     kind = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
-    from_browser = b"origin" in fields or b"sec-fetch-site" in fields
+    from_browser = not FROM_PAGES.isdisjoint(fields)
     if from_browser and kind != b"application/json":
         raise BadRequest("bad_content_type", "Send JSON with Content-Type: application/json.")
 

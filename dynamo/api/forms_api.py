@@ -32,6 +32,7 @@ from dynamo.api.object_response import (
     serve_version,
 )
 from dynamo.api.parameters import CONTENT_TYPE_CHARS_MAX, read_attempt
+from dynamo.api.reading.metadata import CONTENT_ENCODING
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import AuditNote, Request
 from dynamo.api.server.request_body import BufferedBody
@@ -39,11 +40,9 @@ from dynamo.api.server.site import ApiRoutes
 from dynamo.api.write_headers import (
     FORM,
     META_PREFIX,
-    content_encoding,
-    read_digests,
+    check_digests,
     read_stored,
     refuse_unheeded,
-    signed_hash,
 )
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import (
@@ -60,7 +59,8 @@ from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.names import (
     check_bucket,
     check_key,
-    decode_path,
+    decode_bucket,
+    decode_key,
     decode_text,
     encode_key,
     encode_segment,
@@ -161,8 +161,8 @@ class FormsApi:
 
     @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
     async def file(self, request: Request, bucket: str, key: str) -> Answer | None:
-        name = check_bucket(decode_path(bucket.encode()))
-        path = check_key(decode_path(key.encode()))
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         _refuse_options(request)
         request.foreground = True
         return await serve_despite_replacement(lambda: self._answer(request, name, path))
@@ -179,7 +179,9 @@ class FormsApi:
         request.access.require_stored(name, path, newest)
         kind = newest.content_type
         if not kind or kind == UNTYPED:
-            kind = _guess_type(path.rpartition("/")[2], content_encoding(newest))
+            kind = _guess_type(
+                path.rpartition("/")[2], newest.meta.get(CONTENT_ENCODING, "").lower()
+            )
         return await serve_version(request, self._coordinator, found, newest, kind, headers)
 
     @app.route("/status/", methods=["GET", "POST"])
@@ -197,7 +199,7 @@ class FormsApi:
         request.foreground = True
         upload, written = None, None
         fields: dict[str, bytes] = {}
-        form = Form(request.body, boundary, signed=signed_hash(request.head.fields))
+        form = Form(request.body, boundary, signed_in=request.head.fields)
         async for part in form.parts():
             if part.filename is None or part.name != "file":
                 await _add_plain_field(fields, part)
@@ -333,9 +335,9 @@ def _upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
     if len(content_type) > CONTENT_TYPE_CHARS_MAX:
         raise BadRequest("bad_form", "The file's Content-Type is too long.")
     fields = {k: v for k, v in request.head.fields.items() if k.startswith(META_PREFIX)}
-    md5, sha256 = read_digests(part.fields)
+    body = check_digests(body, part.fields)
     meta = read_stored({**fields, **part.fields})
-    return Upload(body=body, content_type=content_type, meta=meta, md5=md5, sha256=sha256)
+    return Upload(body=body, content_type=content_type, meta=meta)
 
 
 async def _read(request: Request) -> dict[str, bytes]:

@@ -8,9 +8,8 @@ The number of parts and the size of a plain field are limited.
 
 from __future__ import annotations
 
-import hashlib
 from collections import deque
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 
 import attrs
 from multipart import (
@@ -24,7 +23,7 @@ from multipart import (
 from dynamo.api.parameters import WRITE_OPTIONS, read_pairs
 from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import SMALL_READ, StreamingBody, read_all
-from dynamo.api.write_headers import FILE, read_small, refuse_unheeded, require_hash, signed_hash
+from dynamo.api.write_headers import FILE, check_signed, read_small, refuse_unheeded
 from dynamo.coordinator.memory_budget import MemoryLease
 from dynamo.coordinator.requests import ByteSource
 from dynamo.errors import BadRequest, TooLarge
@@ -107,18 +106,17 @@ class Form:
         boundary: str,
         parts_max: int = PARTS_MAX,
         heeded: frozenset[bytes] = FILE,
-        signed: bytes | None = None,
+        signed_in: Mapping[bytes, bytes] = {},
     ) -> None:
         """`heeded` has the headers of a part that have an effect. Others like them are refused.
 
-        `signed` is the SHA-256 of the body that the client has signed, None if it has signed none.
-        If the body has another one, reading the last part fails.
+        `signed_in` are headers in which the client may have signed the SHA-256 of the body. If the
+        body has another one, reading the last part fails.
         """
-        self._body = body
+        self._body, self._checked = body, check_signed(body, signed_in)
         self._events: deque[MultipartSegment | bytes | None] = deque()
         self._finished = False
         self._heeded = heeded
-        self._signed, self._hash = signed, hashlib.sha256()
         try:
             self._parser = PushMultipartParser(boundary, max_segment_count=parts_max)
         except MultipartError:
@@ -152,11 +150,7 @@ class Form:
     async def _at_end(self) -> bool:
         """Read until the parser has an event. Return True if the form has ended instead."""
         while not self._events and not self._finished:
-            data = await self._body.read(_READ_BYTES)
-            if self._signed is not None:
-                self._hash.update(data)
-                if not data:
-                    require_hash(self._signed, self._hash.digest())
+            data = await self._checked.read(_READ_BYTES)
             try:
                 if data:
                     self._events.extend(self._parser.parse(data))
@@ -192,7 +186,7 @@ async def read_fields(request: Request) -> dict[str, bytes]:
     fields: dict[str, bytes] = {}
     boundary = multipart_boundary(request)
     if boundary is not None:
-        form = Form(request.body, boundary, signed=signed_hash(request.head.fields))
+        form = Form(request.body, boundary, signed_in=request.head.fields)
         async for part in form.parts():
             if part.filename is None:
                 add_field(fields, part.name, await read_field(part))

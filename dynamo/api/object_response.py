@@ -14,13 +14,13 @@ from functools import lru_cache
 from typing import Any
 from wsgiref.handlers import format_date_time
 
-import attrs
+import msgspec
 
 from dynamo.api.reading.conditions import OF_READS
+from dynamo.api.reading.metadata import HIDDEN_MARK, HTTP_MARK, STORED
 from dynamo.api.server.conditional import applies, evaluate, parse_range
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
-from dynamo.api.write_headers import stored_headers
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ReadResult
 from dynamo.coordinator.secrets.encryption import KEY_META
@@ -35,6 +35,7 @@ LOOKS_MAX = 3
 
 DAY_S = 24 * 60 * 60
 
+_META_PREFIX = b"X-Dynamo-Meta-"
 _WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
 """Headers that a cache needs to renew its copy (RFC 9110 §15.4.5)."""
 _ACCEPTS = (b"Accept-Ranges", b"bytes")
@@ -65,8 +66,7 @@ async def serve_despite_replacement(
     return await answer()
 
 
-@attrs.frozen(kw_only=True)
-class Presentation:
+class Presentation(msgspec.Struct, frozen=True, kw_only=True):
     """The way in which an API shows a version, as far as it differs from the usual one."""
 
     etag: str = ""
@@ -117,7 +117,7 @@ async def serve_version(
     fields = request.head.fields
     if not OF_READS.isdisjoint(fields) and _not_modified(request, etag, modified_s):
         return Answer(304, headers + _for_caches(version, stored))
-    headers += _stored(version) if stored is None else stored
+    headers += meta_headers(version) if stored is None else stored
     headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
     if shown.is_sandboxed:
         headers.append(_SANDBOX)
@@ -196,17 +196,22 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
 
 def _for_caches(version: Version, shown: Headers | None) -> Headers:
     """Return the stored headers for status 304. `shown` is as `Presentation.stored`."""
-    if shown is None:
-        return _stored(version, not_modified=True)
-    return [(name, value) for name, value in shown if name in _WITH_304]
+    return [
+        (name, value)
+        for name, value in (meta_headers(version) if shown is None else shown)
+        if name in _WITH_304 or name.startswith(_META_PREFIX)
+    ]
 
 
-def _stored(version: Version, *, not_modified: bool = False) -> Headers:
-    """Return the headers that were stored with the file."""
-    if not version.meta:
-        return []
-    stored = stored_headers(version, not_modified=not_modified)
-    return [(name, header_value(value)) for name, value in stored]
+def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
+    """Return the headers that were stored with a file. The client's own ones get the `prefix`."""
+    headers = []
+    for name, value in version.meta.items():
+        if not name.startswith(HTTP_MARK):
+            headers.append((prefix + name.encode(), header_value(value)))
+        elif not name.startswith(HIDDEN_MARK):
+            headers.append((STORED[name[1:].encode()], header_value(value)))
+    return headers
 
 
 def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:

@@ -16,19 +16,17 @@ The headers of a part of a form follow the same rules.
 
 from __future__ import annotations
 
-import base64
-import binascii
-import hashlib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
 
 from dynamo.api.parameters import CONTENT_TYPE_CHARS_MAX, refuse_conditional_write
+from dynamo.api.reading.digests import CheckedBody, Claim, decode_digest
+from dynamo.api.reading.metadata import STORED, read_meta
 from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import read_all
-from dynamo.coordinator.requests import Upload
+from dynamo.coordinator.requests import ByteSource, Upload
 from dynamo.core.access.signature_v4 import UNSIGNED
-from dynamo.core.versions.record import Version
 from dynamo.errors import BadRequest, NotOffered, TooLarge
 
 Fields = Mapping[bytes, bytes]
@@ -36,25 +34,6 @@ Fields = Mapping[bytes, bytes]
 
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
-
-STORED = {
-    b"cache-control": b"Cache-Control",
-    b"expires": b"Expires",
-    b"content-disposition": b"Content-Disposition",
-    b"content-encoding": b"Content-Encoding",
-    b"content-language": b"Content-Language",
-}
-"""Headers that are stored with the file and returned unchanged. Content-Type is stored apart."""
-
-_MARK = ":"
-"""Prefix of the headers from `STORED` in `Version.meta`, which also has the client's own metadata.
-No header name may contain a colon, so the two kinds cannot clash."""
-
-HIDDEN_MARK = "::"
-"""Prefix of metadata that is not sent to clients as a header of this API."""
-
-_WITH_304 = frozenset((":cache-control", ":expires"))
-"""Stored headers that also belong in a 304 response (RFC 9110 §15.4.5)."""
 
 _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
@@ -129,15 +108,13 @@ def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
 @lru_cache(maxsize=100)  # A client sends the same headers with all of its writes.
 def _demands(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return those of the headers that ask for something."""
-    return tuple(name for name in names if _DEMAND.match(name))
+    harmless = _CONTENT | _OBSOLETE | _ANSWERED
+    return tuple(name for name in names if _DEMAND.match(name) and name not in harmless)
 
 
 def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
     """Raise the error for a header that has no effect here, unless it is harmless after all."""
-    takes_meta = META_PREFIX in heeded
-    if name in _CONTENT or name in _OBSOLETE or name in _ANSWERED:
-        return
-    if takes_meta and name.startswith(META_PREFIX):
+    if META_PREFIX in heeded and name.startswith(META_PREFIX):
         return
     if name == b"content-transfer-encoding" and value.lower() in _PLAIN_TRANSFER:
         return
@@ -159,53 +136,20 @@ def read_upload(request: Request) -> Upload:
     content_type = read_text(fields.get(b"content-type", b""))
     if len(content_type) > CONTENT_TYPE_CHARS_MAX:
         raise BadRequest("bad_header", "The Content-Type is too long.")
-    md5, sha256 = read_digests(fields)
-    return Upload(
-        body=request.body,
-        content_type=content_type,
-        meta=read_stored(fields),
-        md5=md5,
-        sha256=sha256,
-    )
+    body = check_digests(request.body, fields)
+    return Upload(body=body, content_type=content_type, meta=read_stored(fields))
 
 
 def read_stored(fields: Fields) -> dict[str, str]:
     """Return the headers to store with a file, in the form of `Version.meta`."""
-    stored: dict[str, str] = {}
-    size = 0
-    for name, value in fields.items():
-        if name in STORED:
-            if value:
-                stored[_MARK + name.decode()] = read_text(value)
-        elif name.startswith(META_PREFIX):
-            stored[name[len(META_PREFIX) :].decode("ascii")] = read_text(value)
-        else:
-            continue
-        size += len(name.removeprefix(META_PREFIX)) + len(value)
+    meta, size = read_meta(fields, META_PREFIX, read_text)
+    for name in STORED.keys() & fields.keys():
+        size += len(name) + len(fields[name])
     if size > META_BYTES_MAX:
         raise TooLarge("metadata", META_BYTES_MAX)
-    if "" in stored:
+    if "" in meta:
         raise BadRequest("bad_header", "An X-Dynamo-Meta- header has no name after the prefix.")
-    return stored
-
-
-def stored_headers(version: Version, *, not_modified: bool = False) -> Iterable[tuple[bytes, str]]:
-    """Yield the headers that were stored with a version.
-
-    If `not_modified`, yield only those that belong in a 304 response.
-    """
-    for name, value in version.meta.items():
-        if name.startswith(HIDDEN_MARK):
-            continue
-        if not name.startswith(_MARK):
-            yield b"X-Dynamo-Meta-" + name.encode(), value
-        elif name in _WITH_304 or not not_modified:
-            yield STORED[name[1:].encode()], value
-
-
-def content_encoding(version: Version) -> str:
-    """Return the Content-Encoding that a version was stored with, or ""."""
-    return version.meta.get(":content-encoding", "").lower()
+    return meta
 
 
 async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
@@ -214,52 +158,58 @@ async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
     Raise `TooLarge` if it has more than `limit` bytes, and `BadRequest` if it is not the body that
     the client has signed.
     """
-    data = await read_all(request.body, limit, what)
-    signed = signed_hash(request.head.fields)
-    if signed is not None:
-        require_hash(signed, hashlib.sha256(data).digest())
-    return data
+    return await read_all(check_signed(request.body, request.head.fields), limit, what)
 
 
-def signed_hash(fields: Fields) -> bytes | None:
-    """Return the SHA-256 of the body that the client has signed, None if it has signed none."""
+def check_signed(body: ByteSource, fields: Fields) -> ByteSource:
+    """Return a body that fails at its end unless it has the SHA-256 that the client has signed."""
     name = b"x-amz-content-sha256"
     text = fields.get(name, UNSIGNED)
-    return None if text == UNSIGNED else _decode(text, True, "sha-256", name)
+    if text == UNSIGNED:
+        return body
+    return CheckedBody(body, [Claim("sha256", _decode(text, True, "sha256", name), _not_signed)])
 
 
-def require_hash(signed: bytes, found: bytes) -> None:
-    """Raise `BadRequest` if the body of a request has another SHA-256 than the signed one."""
-    if found != signed:
-        raise BadRequest(
-            "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
-        )
+def check_digests(body: ByteSource, fields: Fields) -> ByteSource:
+    """Return a body that fails at its end unless it has the digests that these headers name.
 
-
-def read_digests(fields: Fields) -> tuple[bytes | None, bytes | None]:
-    """Return the MD5 and the SHA-256 digest that the client expects of the body.
-
-    Each is None if the client did not send it. Raise `BadRequest` if two headers contradict.
+    Raise `BadRequest` if two headers contradict.
     """
     if _DIGEST_HEADERS.isdisjoint(fields):
-        return None, None
-    claims: dict[str, bytes] = {}
+        return body
+    sent: dict[str, bytes] = {}
     for name, algorithm, from_hex in _PLAIN_DIGESTS:
         text = fields.get(name)
         if text is not None and text != UNSIGNED:
-            _claim(claims, algorithm, _decode(text, from_hex, algorithm, name), name)
+            _claim(sent, algorithm, _decode(text, from_hex, algorithm, name), name)
     for name in _DIGEST_LISTS:
         if name in fields:
-            _read_digest_list(claims, name, fields[name].decode("latin-1"))
-    return claims.get("md5"), claims.get("sha-256")
+            _read_digest_list(sent, name, fields[name].decode("latin-1"))
+    return CheckedBody(body, [Claim(name, sent[name], _mismatch) for name in sorted(sent)])
 
 
-_SIZES = {"md5": 16, "sha-256": 32}
+def _not_signed(claim: Claim, found: bytes) -> BadRequest:
+    return BadRequest(
+        "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
+    )
+
+
+def _mismatch(claim: Claim, found: bytes) -> BadRequest:
+    return BadRequest(
+        "digest_mismatch",
+        f"The body's {claim.algorithm.upper()} is {found.hex()}, "
+        f"but the request says {claim.digest.hex()}. Nothing was stored.",
+    )
+
+
+_SIZES = {"md5": 16, "sha256": 32}
+_LISTED = {"md5": "md5", "sha-256": "sha256"}
+"""The algorithms by their names in a list of digests."""
 _PLAIN_DIGESTS = (
     (b"content-md5", "md5", False),
-    (b"x-dynamo-sha256", "sha-256", True),
-    (b"x-amz-content-sha256", "sha-256", True),
-    (b"x-amz-checksum-sha256", "sha-256", False),
+    (b"x-dynamo-sha256", "sha256", True),
+    (b"x-amz-content-sha256", "sha256", True),
+    (b"x-amz-checksum-sha256", "sha256", False),
 )
 _DIGEST_LISTS = (b"content-digest", b"repr-digest", b"digest")
 _DIGEST_HEADERS = frozenset((*(name for name, _, _ in _PLAIN_DIGESTS), *_DIGEST_LISTS))
@@ -273,8 +223,7 @@ def _read_digest_list(claims: dict[str, bytes], name: bytes, text: str) -> None:
     found = False
     for item in text.split(","):
         match = _DIGEST.fullmatch(item)
-        algorithm = "" if match is None else match[1].lower()
-        if match is not None and algorithm in _SIZES:
+        if match is not None and (algorithm := _LISTED.get(match[1].lower())):
             found = True
             data = _decode(match[3].encode(), False, algorithm, name)
             _claim(claims, algorithm, data, name)
@@ -290,14 +239,8 @@ def _claim(claims: dict[str, bytes], algorithm: str, digest: bytes, name: bytes)
 
 def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
     size = _SIZES[algorithm]
-    try:
-        if from_hex:
-            digest = bytes.fromhex(text.decode("ascii"))
-        else:
-            digest = base64.b64decode(text.decode("ascii"), validate=True)
-    except (ValueError, binascii.Error):
-        digest = b""
-    if len(digest) != size:
+    digest = decode_digest(text, size, is_hex=from_hex)
+    if digest is None:
         raise BadRequest(
             "bad_digest", f"{_title(name)} must be a digest of {size} bytes, encoded as text."
         )

@@ -452,7 +452,7 @@ def test_each_failure_of_the_cluster_has_its_status_and_code(
     coordinator.fail = error
     response = client.ask(method, K, b"")
     assert problem(response) == expected
-    assert ("retry-after" in response.headers) is isinstance(error, Overloaded)
+    assert response.headers.get("retry-after") == ("1" if response.status == 503 else None)
 
 
 def test_an_unexpected_error_is_logged_and_hidden_from_the_client(

@@ -3,6 +3,7 @@ node that has it."""
 
 from __future__ import annotations
 
+import base64
 import hashlib
 from typing import Any
 
@@ -11,6 +12,7 @@ from blake3 import blake3
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
+from dynamo.api.write_headers import check_digests
 from dynamo.coordinator.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
 from dynamo.coordinator.downloads import SILENT_S
 from dynamo.coordinator.memory_budget import MemoryBudget
@@ -174,15 +176,19 @@ def test_the_number_of_chunks_in_flight_grows_with_the_body() -> None:
     assert max(under_way) == WINDOW
 
 
-def claims(body: bytes) -> dict[str, Any]:
-    return {"md5": hashlib.md5(body).digest(), "sha256": hashlib.sha256(body).digest()}
+def checked(body: bytes, algorithm: str, claimed: bytes) -> dict[str, Any]:
+    """Return the fields of an upload whose client has sent the digest of `claimed`."""
+    header = {"md5": b"content-md5", "sha256": b"x-amz-checksum-sha256"}[algorithm]
+    digest = base64.b64encode(hashlib.new(algorithm, claimed).digest())
+    return {"body": check_digests(Body(body), {header: digest})}
 
 
+@pytest.mark.parametrize("claim", ["md5", "sha256"])
 @pytest.mark.parametrize("size", [3, len(BIG)])
-def test_a_body_with_correct_digests_is_accepted(size: int) -> None:
+def test_a_body_with_correct_digests_is_accepted(size: int, claim: str) -> None:
     cluster = TestCluster(3)
     body = BIG[:size]
-    cluster.put("n1", "k", body, upload=claims(body))
+    cluster.put("n1", "k", body, upload=checked(body, claim, body))
     assert cluster.stream("n2", "k") == body
 
 
@@ -196,7 +202,7 @@ def test_a_body_with_a_wrong_digest_leaves_nothing_on_any_node(
     cluster = TestCluster(4)
     for name in cluster.names:
         cluster.link(cluster.ranking("k")[0], name).chunk_delay = delay
-    wrong = {claim: claims(BIG[:size] + b"!")[claim]}
+    wrong = checked(BIG[:size], claim, BIG[:size] + b"!")
     with pytest.raises(BadRequest) as caught:
         cluster.put(cluster.ranking("k")[0], "k", BIG[:size], upload=wrong)
     assert caught.value.code == "digest_mismatch"

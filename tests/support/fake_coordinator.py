@@ -31,7 +31,6 @@ from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.hybrid_clock import HybridClock, wall_ms_of
 from dynamo.core.versions.record import EMPTY, Context, Record, Version, make_draft
 from dynamo.errors import (
-    BadRequest,
     BucketExists,
     FileExists,
     MissingChunks,
@@ -183,8 +182,6 @@ class FakeCoordinator(Coordinator):
             body=BufferedBody(data),
             content_type=upload.content_type,
             meta=upload.meta,
-            md5=upload.md5,
-            sha256=upload.sha256,
         )
 
     async def delete(
@@ -356,11 +353,7 @@ class FakeCoordinator(Coordinator):
             pieces.append(piece)
             if len(piece) < self.read_size:
                 break
-        data = b"".join(pieces)
-        for claimed, digest in ((upload.md5, "md5"), (upload.sha256, "sha256")):
-            if claimed is not None and claimed != hashlib.new(digest, data).digest():
-                raise BadRequest("digest_mismatch", f"The {digest} sent is not the body's.")
-        return data
+        return b"".join(pieces)
 
     def _draft(self, data: bytes, upload: Upload) -> Version:
         self._writes += 1

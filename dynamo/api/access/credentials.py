@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Literal
 
 import attrs
+import msgspec
 
 from dynamo.api.server.request import Request
 from dynamo.coordinator.secrets.access_keys import ID_MARK, AccessKeys
@@ -36,8 +37,7 @@ PARAMETERS_MAX = 64
 """Parameters that a request may have in its query."""
 
 
-@attrs.frozen
-class Client:
+class Client(msgspec.Struct, frozen=True):
     """The client of a request, as far as it has proved who it is."""
 
     kind: Literal["nobody", "key", "admin", "metrics"]

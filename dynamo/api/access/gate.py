@@ -25,7 +25,10 @@ from dynamo.core.query import (
     find_values,
 )
 from dynamo.core.versions.bucket import Bucket
-from dynamo.core.versions.names import check_bucket, check_key, decode_path
+from dynamo.core.versions.names import (
+    decode_bucket,
+    decode_key,
+)
 from dynamo.core.versions.record import Version
 from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.interfaces import ClusterView
@@ -90,7 +93,7 @@ class Gate:
             return self._check_later(request, need, route, arguments)
         rest = self._check_now(request, need, route, arguments)
         if rest is None and "bucket" in arguments:
-            bucket = _decode(arguments, "bucket")
+            bucket = decode_bucket(arguments["bucket"])
             if not self.buckets.get(bucket).is_there:
                 return self._check_again(bucket, request, need, route, arguments)
         return rest
@@ -127,7 +130,7 @@ class Gate:
         if (rest := self._check_now(request, need, route, arguments)) is not None:
             await rest
         elif "bucket" in arguments:
-            bucket = _decode(arguments, "bucket")
+            bucket = decode_bucket(arguments["bucket"])
             await self._check_again(bucket, request, need, route, arguments)
 
     async def _check_again(
@@ -162,19 +165,19 @@ class Gate:
         if need == "read" and not arguments["key"]:
             need = "list"  # `/v1/buckets/{bucket}/objects/` lists files too.
         if need in _S3_NAMES or need in ACTIONS:
-            bucket = _decode(arguments, "bucket")
+            bucket = decode_bucket(arguments["bucket"])
             is_file = "key" in arguments and need != "list"
-            key = _decode(arguments, "key") if is_file else _prefix(request)
+            key = decode_key(arguments["key"]) if is_file else _prefix(request)
             if need in ("write", "DeleteObject") and access.is_guest_writer(bucket, key):
                 return _require_of_guest(access, need, bucket, key)
             access.require(need, bucket, key)
         elif need == "own bucket":
-            access.require("configure", _decode(arguments, "bucket"))
+            access.require("configure", decode_bucket(arguments["bucket"]))
         elif need == "see bucket":
-            known = self.buckets.get(_decode(arguments, "bucket"))
+            known = self.buckets.get(decode_bucket(arguments["bucket"]))
             _require(not known.is_there or access.sees(known), client, "see this bucket")
         elif need == "make bucket":
-            access.require_making(_decode(arguments, "bucket"))
+            access.require_making(decode_bucket(arguments["bucket"]))
         elif need == "metrics":
             credential = "the admin token or the metrics token"
             _require(client in (ADMIN, METRICS), client, "read the metrics", credential)
@@ -246,13 +249,13 @@ class LimitedAccess(RequestAccess):
     def _require(
         self, action: str, bucket: str, key: str, stored: StoredRights | None, now: float
     ) -> None:
-        needed = ACTIONS[self._name(action)].need
-        if needed == "configure" and self._client is ADMIN:
+        asked = ACTIONS[self._name(action)]
+        if asked.need == "configure" and self._client is ADMIN:
             return
         allowed = self._is_allowed(action, bucket, key, stored, now)
-        if not allowed and ACTIONS[self._name(action)].replaces:
+        if not allowed and asked.replaces:
             self._explain_to_guest(bucket, key)
-        _require(allowed, self._client, _WORDS[needed])
+        _require(allowed, self._client, _WORDS[asked.need])
 
     def _explain_to_guest(self, bucket: str, key: str) -> None:
         if self.is_guest_writer(bucket, key) and (bucket, key) not in self._free_keys:
@@ -379,11 +382,6 @@ def _require(allowed: bool, client: Client, what: str, credential: str = AN_ACCE
     name = f"The access key {client.key_id!r}" if client.key_id else f"The {client.kind} token"
     more = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
     raise AccessDenied("access_denied", f"{name} may not {what}.{more}")
-
-
-def _decode(arguments: Mapping[str, str], name: str) -> str:
-    text = decode_path(arguments[name].encode())
-    return check_bucket(text) if name == "bucket" else check_key(text)
 
 
 def _prefix(request: Request) -> str:

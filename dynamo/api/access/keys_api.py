@@ -33,6 +33,7 @@ from dynamo.core.access.signature_v4 import LINK_S_MAX, make_link
 from dynamo.core.versions.names import (
     check_bucket,
     check_key,
+    decode_bucket,
     decode_path,
     encode_key,
     encode_segment,
@@ -113,7 +114,7 @@ class KeysApi:
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
     async def holders(self, request: Request, bucket: str) -> Answer:
         read_query(request, NO_PARAMETERS)
-        found = await self._coordinator.find_bucket(check_bucket(decode_path(bucket.encode())))
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
         rights = [
             {"key": right.key_id, "right": right.right, "prefix": right.prefix or None}
             for right in self._keys.table.rights(found.bucket_id)
@@ -122,7 +123,7 @@ class KeysApi:
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
     async def allow(self, request: Request, bucket: str, key_id: str) -> Answer:
-        found = await self._coordinator.find_bucket(check_bucket(decode_path(bucket.encode())))
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
         wanted = await read_json(request, _NewRight)
         prefix = wanted.prefix or ""
         if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
@@ -145,7 +146,7 @@ class KeysApi:
         refuse_unheeded(request.head.fields)
         if given.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
-        found = await self._coordinator.find_bucket(check_bucket(decode_path(bucket.encode())))
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
         for right in self._keys.table.rights(found.bucket_id, decode_path(key_id.encode())):
             wanted = given.get("right", right.right), given.get("prefix", right.prefix)
             if wanted == (right.right, right.prefix):

@@ -13,18 +13,18 @@ documentation.
 from __future__ import annotations
 
 import hashlib
+import hmac
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
-import attrs
-from twisted.internet.defer import Deferred
-
-from dynamo.api.s3.checksums import HEADER, Checksum, encoded, new_checksum
+from dynamo.api.reading.digests import CheckedBody, Checksum, Claim, decode_digest
+from dynamo.api.s3.checksums import HEADER, SIZES, encoded, new_checksum
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.store import CHECKSUM_MARK
 from dynamo.coordinator.requests import ByteSource
 from dynamo.core.access.signature_v4 import FrameSigner
-from dynamo.storage.disk.worker_threads import Run, run_here
+from dynamo.storage.disk.worker_threads import Run
 
 LINE_BYTES_MAX = 1024
 """Length of the longest line between frames, and of all trailers together, in bytes."""
@@ -34,8 +34,6 @@ _SIZE = re.compile(rb"[0-9A-Fa-f]{1,16}")
 
 _SIGNATURE = re.compile(rb"x-amz-trailer-signature:\s*(\w+)", re.IGNORECASE)
 _BLOCK = 64 * 1024
-_LARGE = 128 * 1024
-"""The digests of a piece with at least this many bytes are computed in another thread."""
 
 
 class FramedBody:
@@ -144,100 +142,47 @@ class FramedBody:
         return line.removesuffix(b"\r")
 
 
-@attrs.frozen
-class SentDigests:
+class SentDigests(NamedTuple):
     """The digests of a body that a client has sent, or will send."""
 
-    checksums: Mapping[str, str] = attrs.field(factory=dict)
-    """Checksums by algorithm, in base64."""
+    claims: Sequence[Claim] = ()
+    """The digests that are only checked: Content-MD5, and the hash that the client has signed."""
+
+    checksums: Mapping[str, str] = {}
+    """The checksums that are also stored, by algorithm, in base64."""
 
     announced: str | None = None
     """Algorithm of a checksum that follows in a trailer."""
 
-    md5: bytes | None = None
-    sha256: str | None = None
-    """The hash that the client signed, in hexadecimal digits."""
 
-    @property
-    def algorithms(self) -> set[str]:
-        """The algorithms of the client's checksums."""
-        return {*self.checksums, *([self.announced] if self.announced else [])}
-
-
-class CheckedBody:
-    """A body whose digests are computed while it passes, as a `ByteSource`.
-
-    It always computes the MD5, which is the ETag. Behind the last byte it compares the digests with
-    those of the client, so that a wrong body is not stored.
-    """
+class ObjectBody(CheckedBody):
+    """A checked body whose ETag and checksums are computed while it passes."""
 
     def __init__(
-        self, source: ByteSource, claims: SentDigests, algorithm: str = "", aside: Run = run_here
+        self, source: ByteSource, sent: SentDigests, algorithm: str | None, aside: Run
     ) -> None:
-        """`algorithm` is that of a checksum to compute in any case. `aside` runs long computations
-        in another thread."""
-        self.length = source.length
-        self.size = 0
-        self._md5 = hashlib.md5(usedforsecurity=False)
-        self._sha256 = hashlib.sha256() if claims.sha256 else None
-        self._source, self._claims, self._aside = source, claims, aside
-        wanted = claims.algorithms | ({algorithm} if algorithm else set())
-        self._running: dict[str, Checksum] = {name: new_checksum(name) for name in sorted(wanted)}
-        self._pending: Deferred[None] | None = None
-        """The result of a computation in another thread."""
+        """`algorithm` is that of a checksum to compute in any case."""
+        self._sent = sent
+        self._stored = sorted(filter(None, {*sent.checksums, sent.announced, algorithm}))
+        checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
+        for name in self._stored:
+            checksums[name] = new_checksum(name)
+        super().__init__(source, sent.claims, checksums, aside)
 
-    async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes, fewer at the end.
-
-        Raise `S3Error` if the body does not fit its digests.
-        """
-        data = await self._source.read(size)
-        await self._digested()
-        self.size += len(data)
-        if len(data) >= _LARGE:
-            # The caller works on this piece meanwhile.
-            self._pending = self._aside(lambda: self._update(data))
-        else:
-            self._update(data)
-        if len(data) < size:
-            await self._digested()
-            self._finish()
-        return data
-
-    async def _digested(self) -> None:
-        pending, self._pending = self._pending, None
-        if pending is not None:
-            await pending
-
-    def _update(self, data: bytes) -> None:
-        self._md5.update(data)
-        if self._sha256 is not None:
-            self._sha256.update(data)
-        for checksum in self._running.values():
-            checksum.update(data)
-
-    def _finish(self) -> None:
-        """Compare the digests. Raise `S3Error` if one is wrong."""
-        claims = self._claims
-        if claims.md5 is not None and claims.md5 != self._md5.digest():
-            raise _wrong("Content-MD5")
-        if self._sha256 is not None and claims.sha256 != self._sha256.hexdigest():
-            raise S3Error(
-                400,
-                "XAmzContentSHA256Mismatch",
-                "The SHA-256 of the body is not the one that was signed.",
-            )
-        for name, value in (*claims.checksums.items(), *self._read_trailer()):
-            if encoded(self._running[name]) != value:
-                raise _wrong(name.upper())
+    def claims(self) -> Iterator[Claim]:
+        yield from self._claims
+        for name, text in (*self._sent.checksums.items(), *self._read_trailer()):
+            digest = decode_digest(text, SIZES[name]) or b""
+            # Only one text stands for a digest. Python decodes some others to it too.
+            yield Claim(name, digest if encoded(digest) == text else b"", _wrong_checksum)
 
     def _read_trailer(self) -> list[tuple[str, str]]:
         """Return the algorithm and the value of the checksum behind the body, if there is one.
 
         Raise `S3Error` if the trailers are not those that the headers have announced.
         """
-        announced, trailers = self._claims.announced, getattr(self._source, "trailers", None)
-        if not trailers and (announced is None or announced in self._claims.checksums):
+        announced, trailers = self._sent.announced, getattr(self._source, "trailers", None)
+        if not trailers and (announced is None or announced in self._sent.checksums):
             # AWS's SDK for Java announces a trailer, but can send the checksum as a header instead.
             return []
         if not trailers:
@@ -250,19 +195,29 @@ class CheckedBody:
             )
         return [(announced, trailers[HEADER + announced])]
 
-    def md5(self) -> bytes:
-        """Return the MD5 once the body was read."""
-        return self._md5.digest()
+    def describe(self, key: bytes | None) -> dict[str, str]:
+        """Return the ETag and the checksums once the body was read, as `Upload.describe` does.
 
-    def stored_checksums(self) -> dict[str, str]:
-        """Return the checksums as metadata to store, once the body was read."""
-        return {CHECKSUM_MARK + name: encoded(each) for name, each in self._running.items()}
+        The ETag is the MD5. If the body is encrypted under the customer `key`, the MD5 could betray
+        it to others who may list the bucket. So that key goes into the ETag as well. On AWS it is
+        no MD5 either.
+        """
+        md5 = self._running["md5"].digest()
+        described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
+        for name in self._stored:
+            described[CHECKSUM_MARK + name] = encoded(self._running[name].digest())
+        return described
 
 
-def _wrong(name: str) -> S3Error:
+def wrong_digest(name: str) -> S3Error:
+    """Return the error for a body that does not have the digest with this name."""
     return S3Error(
         400, "BadDigest", f"The {name} that was sent is not that of the body. Nothing was stored."
     )
+
+
+def _wrong_checksum(claim: Claim, found: bytes) -> S3Error:
+    return wrong_digest(claim.algorithm.upper())
 
 
 def _malformed() -> S3Error:

@@ -144,7 +144,6 @@ def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool
 async def head(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket exists and the client may list it."""
     call.request.access.require("list", call.bucket)
-    await store.coordinator.find_bucket(call.bucket)
     region = (b"X-Amz-Bucket-Region", store.region.encode())
     return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
 
@@ -167,6 +166,5 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 async def location(store: S3Store, call: S3Call) -> Answer:
     """Return the region. It is empty for us-east-1, as on AWS."""
     call.request.access.require("see", call.bucket)
-    await store.coordinator.find_bucket(call.bucket)
     region = "" if store.region == "us-east-1" else store.region
     return xml_answer("LocationConstraint", (region,))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 import attrs
 
 from dynamo.api.access.credentials import PARAMETERS_MAX
+from dynamo.api.browser_guard import HOSTS_MAX
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import ByteSource
@@ -14,9 +17,12 @@ from dynamo.core.query import (
     count_parameters,
     parse_query,
 )
+from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import is_id
 from dynamo.core.versions.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
 from dynamo.errors import BadRequest
+
+_NOT_IN_BUCKETS = re.compile(r"[/\x00-\x1f\x7f]")
 
 
 @attrs.define(eq=False)
@@ -38,14 +44,24 @@ class S3Call:
     host_bucket: str = ""
     """Name of the bucket, if the Host header names it instead of the path."""
 
-    @property
-    def method(self) -> str:
-        return self.request.method.decode("ascii")
+    method: str = attrs.field(init=False)
 
-    @property
-    def fields(self) -> Mapping[bytes, bytes]:
-        """The headers by lower-case name."""
-        return self.request.head.fields
+    fields: dict[bytes, bytes] = attrs.field(init=False)
+    """The headers by lower-case name."""
+
+    known_bucket: Bucket = attrs.field(init=False)
+    """The bucket as it was when the request was admitted.
+
+    An operation that has waited for its client since then looks it up again. This is not set for a
+    preflight, or if the operation makes or deletes the bucket.
+    """
+
+    def __attrs_post_init__(self) -> None:
+        self.method, self.fields = self.request.method.decode("ascii"), self.request.head.fields
+
+    def has_headers(self, prefixes: bytes | tuple[bytes, ...]) -> bool:
+        """Return True if the name of some header begins with one of these prefixes."""
+        return bool([name for name in self.fields if name.startswith(prefixes)])
 
     def header(self, name: str) -> str | None:
         """Return a header as text, or None. Raise `S3Error` if it is not valid UTF-8."""
@@ -86,20 +102,23 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
     The bucket is the first part of the path. It may also stand before one of `host_names` in the
     Host header.
     """
-    path, query = request.head.path[1:], read_query(request.head.query)
-    host = request.head.fields.get(b"host", b"").decode("latin-1").lower().partition(":")[0]
-    bucket = _bucket_before(host.removesuffix("."), host_names)
-    if bucket:
-        return S3Call(request, bucket, _key(path), query, request.body, bucket)
-    raw_bucket, _, raw_key = path.partition(b"/")
-    name = decode_path(raw_bucket)
-    if len(name.encode()) > BUCKET_BYTES_MAX or any(ord(c) < 32 or c in "/\x7f" for c in name):
-        raise S3Error(400, "InvalidBucketName", "This is not a valid name for a bucket.")
-    return S3Call(request, name, _key(raw_key), query, request.body)
+    head = request.head
+    query = read_query(head.query) if head.query else {}
+    bucket = host_bucket = _bucket_before(head.fields.get(b"host", b""), host_names)
+    raw_key = head.path[1:]
+    if not host_bucket:
+        raw_bucket, _, raw_key = raw_key.partition(b"/")
+        bucket = decode_path(raw_bucket)
+        if len(bucket.encode()) > BUCKET_BYTES_MAX or _NOT_IN_BUCKETS.search(bucket):
+            raise S3Error(400, "InvalidBucketName", "This is not a valid name for a bucket.")
+    key = check_object_key(decode_path(raw_key)) if raw_key else ""
+    return S3Call(request, bucket, key, query, request.body, host_bucket)
 
 
-def _bucket_before(host: str, host_names: frozenset[str]) -> str:
-    """Return what stands before one of `host_names` in a host name, "" if nothing does."""
+@lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
+def _bucket_before(header: bytes, host_names: frozenset[str]) -> str:
+    """Return what stands before one of `host_names` in a Host header, "" if nothing does."""
+    host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
     if host in host_names:
         return ""
     labels = host.split(".")
@@ -120,10 +139,6 @@ def read_query(query: bytes) -> dict[str, str]:
             raise S3Error(400, "InvalidArgument", "A parameter has a NUL character.")
         found.setdefault(decode_text(name), text)
     return found
-
-
-def _key(raw: bytes) -> str:
-    return check_object_key(decode_path(raw)) if raw else ""
 
 
 def check_object_key(key: str) -> str:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import zlib
 from collections.abc import Callable, Iterable, Mapping
-from typing import Literal, Protocol
+from typing import Literal
 
 from awscrt import checksums as aws
 
+from dynamo.api.reading.digests import Checksum, decode_digest
 from dynamo.api.s3.errors import S3Error
 
 SIZES = {
@@ -42,14 +42,6 @@ _COMBINE: dict[str, Callable[[int, int, int], int]] = {
     "crc32c": aws.combine_crc32c,
     "crc64nvme": aws.combine_crc64nvme,
 }
-
-
-class Checksum(Protocol):
-    """A checksum over bytes that arrive in pieces."""
-
-    def update(self, data: bytes) -> None: ...
-
-    def digest(self) -> bytes: ...
 
 
 class _Crc:
@@ -99,9 +91,9 @@ def new_checksum(algorithm: str) -> Checksum:
     return hashlib.new(algorithm, usedforsecurity=False)
 
 
-def encoded(checksum: Checksum) -> str:
+def encoded(digest: bytes) -> str:
     """Return a checksum as S3 writes it, in base64."""
-    return base64.b64encode(checksum.digest()).decode()
+    return base64.b64encode(digest).decode()
 
 
 def read_algorithm(name: str) -> str:
@@ -125,7 +117,7 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
             continue
         found[name] = text = fields[field].decode("latin-1").strip()
         # The checksum of an object that was uploaded in parts may end in their number.
-        if not _has_size(text.partition("-")[0], SIZES[name]):
+        if decode_digest(text.partition("-")[0], SIZES[name]) is None:
             raise S3Error(400, "BadDigest", f"{HEADER}{name} is not such a checksum in base64.")
     if len(found) > 1:
         raise S3Error(400, "InvalidRequest", f"Send a single {HEADER} header, not {len(found)}.")
@@ -151,16 +143,8 @@ def joint_checksum(algorithm: str, kind: ChecksumType, parts: Iterable[tuple[byt
     if kind == "COMPOSITE":
         joint = new_checksum(algorithm)
         joint.update(b"".join(digest for digest, _ in listed))
-        return f"{encoded(joint)}-{len(listed)}"
+        return f"{encoded(joint.digest())}-{len(listed)}"
     value = int.from_bytes(listed[0][0], "big")
     for digest, size in listed[1:]:
         value = _COMBINE[algorithm](value, int.from_bytes(digest, "big"), size)
-    return base64.b64encode(value.to_bytes(SIZES[algorithm], "big")).decode()
-
-
-def _has_size(text: str, size: int) -> bool:
-    """Return True if a text is the base64 of so many bytes."""
-    try:
-        return len(base64.b64decode(text, validate=True)) == size
-    except (binascii.Error, ValueError):
-        return False
+    return encoded(value.to_bytes(SIZES[algorithm], "big"))

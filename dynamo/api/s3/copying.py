@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from urllib.parse import unquote_to_bytes
-
-import attrs
 
 from dynamo.api.object_response import timestamp
 from dynamo.api.reading.conditions import OF_WRITES, quote_tags
-from dynamo.api.s3.bodies import CheckedBody, SentDigests
+from dynamo.api.reading.metadata import HIDDEN_MARK
+from dynamo.api.s3.bodies import ObjectBody, SentDigests
 from dynamo.api.s3.call import S3Call, check_version_id
 from dynamo.api.s3.checksums import DEFAULT, checksum_type, read_algorithm
 from dynamo.api.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
@@ -27,12 +27,11 @@ from dynamo.api.s3.store import (
     stored_meta,
     unsupported,
 )
-from dynamo.api.s3.uploads import DEFAULT_TYPE, describe, store_object
+from dynamo.api.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.api.s3.xml import element, xml_answer
 from dynamo.api.server.access import stored_rights
 from dynamo.api.server.conditional import evaluate
 from dynamo.api.server.errors import Answer
-from dynamo.api.write_headers import HIDDEN_MARK
 from dynamo.coordinator.requests import ReadResult, Upload
 from dynamo.coordinator.secrets.encryption import (
     KEY_META,
@@ -87,7 +86,7 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     require_allowed(bucket, key)
     upload = await _copied_upload(store, call, found, version, kind, meta, key)
     notes = read_notes(store, call, bucket, _source_of_tags(call, found, version))
-    written = await store_object(store, call, attrs.evolve(upload, notes=notes))
+    written = await store_object(store, call, upload, notes)
     assert written.version is not None
     answer = copied(call, "CopyObjectResult", written.version)
     answer.headers.extend(new_version_headers(written.version_id))
@@ -220,13 +219,13 @@ async def _copied_upload(
             describe=lambda: {"etag": etag},
         )
     pieces = store.coordinator.stream(found, version, 0, version.size, customer_key)
-    body = CheckedBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.aside)
+    body = ObjectBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.aside)
     return Upload(
         body=body,
         content_type=kind,
         meta=meta,
         key=key,
-        describe=lambda: describe(body, key),
+        describe=partial(body.describe, key),
     )
 
 

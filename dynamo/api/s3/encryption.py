@@ -28,7 +28,7 @@ _INCOMPLETE = "Requests with a customer key must have {}, as {}."
 
 def read_key(call: S3Call) -> bytes | None:
     """Return the key that a client wants to encrypt an object with, for `Upload.key`."""
-    if not any(name.startswith(_ANY) for name in call.fields):
+    if not call.has_headers(_ANY):
         return None
     customer_key = read_customer_key(call)
     chosen = call.header(HEADER)
@@ -47,7 +47,7 @@ def read_key(call: S3Call) -> bytes | None:
 
 def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
     """Return the key that a client sent in the headers that begin with `prefix`, or None."""
-    if not any(name.startswith(prefix.encode()) for name in call.fields):
+    if not call.has_headers(prefix.encode()):
         return None
     algorithm, text, digest = (
         call.header(prefix + name) for name in ("algorithm", "key", "key-md5")

@@ -47,7 +47,7 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
         *form_elements(call, encode, page.next is not None),
     ]
     elements += _fields_of_v2(call, page, encode) if is_v2 else _fields_of_v1(call, page, encode)
-    owner_of = owners_in(store, await store.coordinator.find_bucket(call.bucket))
+    owner_of = owners_in(store, call.known_bucket)
     shows_owner = not is_v2 or query.get("fetch-owner") == "true"
     elements += [
         _entry(listed, encode(listed.key), owner_of(listed.notes) if shows_owner else "")

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import base64
 
-import attrs
-
 from dynamo.api.object_response import (
     Presentation,
     header_value,
+    meta_headers,
     serve_despite_replacement,
     serve_version,
 )
@@ -27,10 +26,10 @@ from dynamo.api.s3.retention.lifecycle import expiration_headers
 from dynamo.api.s3.retention.notes import note_headers, read_notes
 from dynamo.api.s3.rights.stored import find_allowed
 from dynamo.api.s3.store import (
+    META,
     S3Store,
     checksums_of,
     etag_of,
-    meta_headers,
     new_version_headers,
     version_headers,
 )
@@ -59,9 +58,9 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     if b"x-amz-copy-source" in call.fields:
         return await copy(store, call)
     upload = read_upload(store, call, read_key(call))
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     notes = read_notes(store, call, bucket)
-    written = await store_object(store, call, attrs.evolve(upload, notes=notes))
+    written = await store_object(store, call, upload, notes)
     assert written.version is not None
     headers = written_headers(call, written.version)
     headers += expiration_headers(bucket.properties, call.key, written.version)
@@ -72,7 +71,7 @@ def written_headers(call: S3Call, made: Version) -> Headers:
     """Return the headers that tell a client of the version that it has written."""
     return [
         (b"ETag", b'"%s"' % etag_of(made.etag).encode()),
-        *checksum_headers(checksums_of(made)),
+        *checksum_headers(made),
         *encryption_headers(call, made),
     ]
 
@@ -95,7 +94,9 @@ async def _serve(
     store: S3Store, call: S3Call, found: ReadResult, version: Version
 ) -> Answer | None:
     customer_key, part = open_object(store, call, version), None
-    checksums, stored = checksum_headers(checksums_of(version)), meta_headers(version)
+    wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
+    checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
+    stored = meta_headers(version, META)
     stored += encryption_headers(call, version)
     stored += version_headers(found.version_id) + note_headers(version)
     if not call.version_id:
@@ -107,11 +108,9 @@ async def _serve(
         if PARTS_META in version.meta:
             count = parts_count(version.meta[PARTS_META])
             stored.append((b"X-Amz-Mp-Parts-Count", b"%d" % count))
-    wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
-    if wants_checksum and b"range" not in call.fields:
-        stored += checksums
+    stored += checksums
     kind = version.content_type or DEFAULT_TYPE
-    if any(name.startswith("response-") for name in call.query):
+    if call.query and any(name.startswith("response-") for name in call.query):
         stored, kind = _override(call, stored, kind)
     shown = Presentation(
         etag=etag_of(version.etag),
@@ -177,11 +176,11 @@ def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
     return list(headers.items()), call.query.get(_CONTENT_TYPE) or kind
 
 
-def checksum_headers(checksums: dict[str, str]) -> Headers:
+def checksum_headers(version: Version) -> Headers:
     """Return the headers for the checksums of an object."""
     headers = [
         (f"X-Amz-Checksum-{name.upper()}".encode(), value.encode())
-        for name, value in checksums.items()
+        for name, value in checksums_of(version).items()
     ]
     if headers:
         headers.append((b"X-Amz-Checksum-Type", checksum_type(headers[0][1].decode()).encode()))

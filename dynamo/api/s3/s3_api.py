@@ -9,10 +9,12 @@ the bucket.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from twisted.internet.defer import CancelledError
 
 from dynamo.api.access.gate import Gate
+from dynamo.api.browser_guard import FROM_PAGES
 from dynamo.api.s3 import (
     attributes,
     buckets,
@@ -243,9 +245,12 @@ class S3Api:
         request.foreground = True
         if call.method == "OPTIONS":
             return cors.preflight
-        await cors.admit_page(self._store, call, is_open=self._gate is None)
-        operation, action = self.find(call)
-        require_covered(request.head.query, _sub_resources(call))
+        if not FROM_PAGES.isdisjoint(call.fields):
+            await cors.admit_page(self._store, call, is_open=self._gate is None)
+        chosen = sorted(filter(partial(_is_sub_resource, call), call.query)) if call.query else []
+        operation, action = _find_operation(call, chosen)
+        if chosen:
+            require_covered(request.head.query, chosen)
         is_new = operation is buckets.create
         request.audit_note = AuditNote(
             "CreateBucket" if is_new else action,
@@ -255,50 +260,44 @@ class S3Api:
         if self._gate is not None:
             await self._gate.identify(request, call.host_bucket, action)
         for name, value in signed_in_query(request.head.query).items():
-            request.head.fields.setdefault(name, value)
+            call.fields.setdefault(name, value)
         if call.bucket and operation is not buckets.create:
             # This node may not know the bucket yet, and so not its rights either.
             try:
-                bucket = await self._store.coordinator.find_bucket(call.bucket)
+                call.known_bucket = await self._store.coordinator.find_bucket(call.bucket)
             except NoSuchBucket:
                 if operation is buckets.delete:  # An earlier try may have deleted the bucket.
                     return operation
                 raise
-            require_owner(call, bucket, "x-amz-expected-bucket-owner")
+            require_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             is_change = call.key and ACTIONS[action].replaces
             if is_change and request.access.is_guest_writer(call.bucket, call.key):
                 await request.access.look_at_file(call.bucket, call.key)
         return operation
 
-    def find(self, call: S3Call) -> tuple[Operation, str]:
-        """Return the operation of a call, and the action that it is in bucket policies.
 
-        Raise `S3Error` with status 405 or 501 if there is none.
-        """
-        level = "object" if call.key else "bucket" if call.bucket else "service"
-        chosen = " ".join(_sub_resources(call))
-        parts = [part for part in chosen.split() if part != "versionId"]
-        found = OPERATIONS.get((call.method, level, " ".join(parts)))
-        if "versionId" in call.query and found not in OF_ONE_VERSION:
-            found = None
-        action = action_name(call.method, level, chosen, call.query)
-        if found is None and not chosen:
-            allowed = sorted(method for method, at, part in OPERATIONS if (at, part) == (level, ""))
-            raise S3Error(
-                405,
-                "MethodNotAllowed",
-                f"The method {call.method} is not allowed here. Allowed are: {', '.join(allowed)}.",
-                [(b"Allow", ", ".join(allowed).encode())],
-            )
-        if found is None or action is None:
-            feature = f"?{chosen.replace(' ', '&')}"
-            raise S3Error(501, "NotImplemented", f"{feature} is not supported.")
-        return found, action
+def _find_operation(call: S3Call, chosen: list[str]) -> tuple[Operation, str]:
+    """Return the operation of a call, and the action that it is in bucket policies.
 
-
-def _sub_resources(call: S3Call) -> list[str]:
-    """Return the query parameters that choose an operation, sorted."""
-    return sorted(name for name in call.query if _is_sub_resource(call, name))
+    `chosen` has the sub-resources of the call, sorted. Raise `S3Error` with status 405 or 501 if
+    there is no such operation.
+    """
+    level = "object" if call.key else "bucket" if call.bucket else "service"
+    route = (call.method, level, " ".join([name for name in chosen if name != "versionId"]))
+    found, action = OPERATIONS.get(route), action_name(route, call.query)
+    if "versionId" in call.query and found not in OF_ONE_VERSION:
+        found = None
+    if found is None and not chosen:
+        allowed = sorted(method for method, at, part in OPERATIONS if (at, part) == (level, ""))
+        raise S3Error(
+            405,
+            "MethodNotAllowed",
+            f"The method {call.method} is not allowed here. Allowed are: {', '.join(allowed)}.",
+            [(b"Allow", ", ".join(allowed).encode())],
+        )
+    if found is None or action is None:
+        raise S3Error(501, "NotImplemented", f"?{'&'.join(chosen)} is not supported.")
+    return found, action
 
 
 def _is_sub_resource(call: S3Call, name: str) -> bool:

@@ -9,8 +9,8 @@ import attrs
 
 from dynamo.api.object_response import http_date
 from dynamo.api.reading.conditions import OF_READS
+from dynamo.api.reading.metadata import CONTENT_ENCODING, HIDDEN_MARK, read_meta
 from dynamo.api.s3.errors import S3Error
-from dynamo.api.write_headers import HIDDEN_MARK, STORED
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ReadResult, RequestOptions
 from dynamo.core.access.entries import StoredKey
@@ -30,7 +30,6 @@ META_BYTES_MAX = 2048
 """Size of the names and values of a client's metadata. AWS has the same limit."""
 
 CHECKSUM_MARK = HIDDEN_MARK + "checksum-"
-DIRECT = frozenset(STORED)
 
 
 @attrs.frozen
@@ -102,35 +101,17 @@ def etag_of(etag: str) -> str:
 
 def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
     """Return the headers that are stored with an object, in the form of `Version.meta`."""
-    meta: dict[str, str] = {}
-    size = 0
-    for name, value in fields.items():
-        if name.startswith(META):
-            meta[name.removeprefix(META).decode("latin-1")] = _text(value)
-            size += len(name) - len(META) + len(value)
-        elif name in DIRECT:
-            text = _text(value)
-            if name == b"content-encoding":
-                kinds = (kind for kind in text.split(",") if kind.strip().lower() != "aws-chunked")
-                text = ",".join(kinds).strip()
-            if text:
-                meta[":" + name.decode()] = text
+    meta, size = read_meta(fields, META, _text)
     if size > META_BYTES_MAX:
         raise S3Error(400, "MetadataTooLarge", f"Metadata has at most {META_BYTES_MAX} bytes.")
-    return meta
-
-
-def meta_headers(version: Version) -> list[tuple[bytes, bytes]]:
-    """Return the headers that were stored with an object."""
-    headers: list[tuple[bytes, bytes]] = []
-    for name, value in version.meta.items():
-        if name.startswith(HIDDEN_MARK):
-            continue
-        if name.startswith(":"):
-            headers.append((STORED[name[1:].encode()], _line(value)))
+    if CONTENT_ENCODING in meta:
+        kinds = meta[CONTENT_ENCODING].split(",")
+        kept = ",".join(kind for kind in kinds if kind.strip().lower() != "aws-chunked").strip()
+        if kept:
+            meta[CONTENT_ENCODING] = kept
         else:
-            headers.append((META + name.encode(), _line(value)))
-    return headers
+            del meta[CONTENT_ENCODING]
+    return meta
 
 
 def checksums_of(version: Version) -> dict[str, str]:
@@ -147,10 +128,6 @@ def _text(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         return value.decode("latin-1")
-
-
-def _line(value: str) -> bytes:
-    return value.encode().replace(b"\r", b" ").replace(b"\n", b" ").replace(b"\0", b" ")
 
 
 def unsupported(

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
-import hmac
 import re
-from collections.abc import Container
+from collections.abc import Awaitable, Container, Mapping
+from functools import partial
+
+import attrs
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.reading.conditions import OF_WRITES, admit_condition, quote_tags
-from dynamo.api.s3.bodies import CheckedBody, FramedBody, SentDigests
+from dynamo.api.reading.digests import Claim, decode_digest
+from dynamo.api.s3.bodies import FramedBody, ObjectBody, SentDigests, wrong_digest
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
 from dynamo.api.s3.errors import S3Error
@@ -52,23 +53,27 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     asks for something that is not supported.
     """
     refuse_unsupported(call, makes_object=not algorithm, heeded=() if algorithm else OF_WRITES)
-    content, claims = _content(call, needs_length=True), _claims(call)
-    body = CheckedBody(content, claims, algorithm or _default(claims), store.aside)
+    content, sent = _content(call, needs_length=True), _sent_digests(call)
+    if not (algorithm or sent.checksums or sent.announced):
+        algorithm = DEFAULT
+    body = ObjectBody(content, sent, algorithm, store.aside)
     return Upload(
         body=body,
         content_type=call.header("content-type") or DEFAULT_TYPE,
         meta=stored_meta(call.fields),
         key=key,
-        describe=lambda: describe(body, key),
+        describe=partial(body.describe, key),
     )
 
 
-async def store_object(store: S3Store, call: S3Call, upload: Upload) -> WriteResult:
-    """Store an upload as the object that a call names."""
-    return await store.coordinator.put(
+def store_object(
+    store: S3Store, call: S3Call, upload: Upload, notes: Mapping[str, str]
+) -> Awaitable[WriteResult]:
+    """Store an upload with these notes as the object that a call names."""
+    return store.coordinator.put(
         call.bucket,
         call.key,
-        upload,
+        attrs.evolve(upload, notes=notes) if notes else upload,
         options=WRITES,
         condition=read_condition(call),
         attempt=read_attempt(call.request),
@@ -82,21 +87,6 @@ def read_condition(call: S3Call) -> Condition | None:
         return None
     tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
     return admit_condition(call.request, call.bucket, call.key, *tags, etag_of)
-
-
-def _default(claims: SentDigests) -> str:
-    return "" if claims.algorithms else DEFAULT
-
-
-def describe(body: CheckedBody, key: bytes | None) -> dict[str, str]:
-    """Return the ETag and the checksums of a body that was read, as `Upload.describe` does.
-
-    The ETag is the MD5. If the body is encrypted under a customer key, the MD5 could betray it to
-    others who may list the bucket. So that key goes into the ETag as well. On AWS it is no MD5
-    either.
-    """
-    md5 = hmac.digest(key, body.md5(), "md5") if key else body.md5()
-    return {"etag": md5.hex(), **body.stored_checksums()}
 
 
 async def read_document(
@@ -113,12 +103,12 @@ async def read_document(
     Raise `TooLarge` if it has more than `limit` bytes, and `S3Error` if it needs a digest and has
     none.
     """
-    claims = _claims(call) if has_checksum else SentDigests(md5=_md5(call), sha256=_sha256(call))
-    if needs_digest and claims.md5 is None and not claims.algorithms:
+    sent = _sent_digests(call) if has_checksum else SentDigests(_claims(call))
+    if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
         raise S3Error(
             400, "InvalidRequest", "Send the Content-MD5 or an x-amz-checksum header of the body."
         )
-    return await read_all(CheckedBody(_content(call), claims, "", store.aside), limit)
+    return await read_all(ObjectBody(_content(call), sent, None, store.aside), limit)
 
 
 def refuse_unsupported(
@@ -133,7 +123,7 @@ def refuse_unsupported(
         raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")
 
 
-def _claims(call: S3Call) -> SentDigests:
+def _sent_digests(call: S3Call) -> SentDigests:
     checksums, announced = claimed_checksums(call.fields), _announced(call)
     named = call.header("x-amz-sdk-checksum-algorithm")
     if named is not None and read_algorithm(named) not in {*checksums, announced}:
@@ -142,7 +132,7 @@ def _claims(call: S3Call) -> SentDigests:
             "BadDigest" if checksums else "InvalidRequest",
             f"The request names the checksum algorithm {named}, but has no such checksum.",
         )
-    return SentDigests(checksums, announced, _md5(call), _sha256(call))
+    return SentDigests(_claims(call), checksums, announced)
 
 
 def _announced(call: S3Call) -> str | None:
@@ -187,20 +177,26 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
     return FramedBody(call.body, int(length), signer)
 
 
-def _md5(call: S3Call) -> bytes | None:
+def _claims(call: S3Call) -> list[Claim]:
+    """Return the digests in Content-MD5 and in the signature."""
+    claims = []
     text = call.header("content-md5")
-    if text is None:
-        return None
-    try:
-        digest = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
-        digest = b""
-    if len(digest) != _MD5_BYTES:
-        raise S3Error(400, "InvalidDigest", "Content-MD5 is not an MD5 digest in base64.")
-    return digest
+    if text is not None:
+        md5 = decode_digest(text, _MD5_BYTES)
+        if md5 is None:
+            raise S3Error(400, "InvalidDigest", "Content-MD5 is not an MD5 digest in base64.")
+        claims.append(Claim("md5", md5, _wrong_md5))
+    signed = call.fields.get(b"x-amz-content-sha256", b"")
+    if _SHA256.fullmatch(signed):
+        claims.append(Claim("sha256", bytes.fromhex(signed.decode()), _not_signed))
+    return claims
 
 
-def _sha256(call: S3Call) -> str | None:
-    """Return the hash that the client has signed, or None if it has signed none."""
-    value = call.fields.get(b"x-amz-content-sha256", b"")
-    return value.decode() if _SHA256.fullmatch(value) else None
+def _wrong_md5(claim: Claim, found: bytes) -> S3Error:
+    return wrong_digest("Content-MD5")
+
+
+def _not_signed(claim: Claim, found: bytes) -> S3Error:
+    return S3Error(
+        400, "XAmzContentSHA256Mismatch", "The SHA-256 of the body is not the one that was signed."
+    )

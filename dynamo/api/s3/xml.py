@@ -12,7 +12,7 @@ from xml.sax.saxutils import escape
 from dynamo.api.access.credentials import WrongSignature
 from dynamo.api.s3.errors import DECLARATION, XML, S3Error, code_of
 from dynamo.api.server.conditional import RangeNotSatisfiable
-from dynamo.api.server.errors import Answer, NotForS3
+from dynamo.api.server.errors import Answer, NotForS3, error_headers
 from dynamo.api.server.errors import answer_error as answer_in_json
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 
@@ -108,10 +108,7 @@ def answer_error(
     if status == 500:
         detail = "This node had an unexpected error. Its log has the details."
     headers = [XML, *(error.headers if isinstance(error, S3Error) else ())]
-    if status == 503:
-        headers.append((b"Retry-After", b"1"))
-    if isinstance(error, RangeNotSatisfiable):
-        headers.append((b"Content-Range", b"bytes */%d" % error.size))
+    headers += error_headers(error, status)
     elements = [
         element("Code", code),
         element("Message", detail),

@@ -32,7 +32,6 @@ from dynamo.errors import (
     NoSuchKey,
     NoSuchMember,
     NotOffered,
-    Overloaded,
     PeerFault,
     PreconditionFailed,
     Refused,
@@ -49,8 +48,8 @@ JSON = b"application/json"
 PROBLEM = b"application/problem+json"
 PROBLEM_TYPE = "urn:dynamo:problem:"
 
-RETRY_AFTER_SECONDS = 1
-"""Seconds after which a client should try again if the node was overloaded."""
+RETRY_AFTER = (b"Retry-After", b"1")
+"""The header of every answer with status 503. It has the seconds until the next try."""
 
 
 class NoSuchRoute(CallersFault):
@@ -180,19 +179,22 @@ def answer_error(error: BaseException, path: bytes) -> Answer:
         )
     else:
         code, detail = error.code, str(error) or HTTPStatus(status).description
-    headers: list[tuple[bytes, bytes]] = []
+    headers = error_headers(error, status)
     if isinstance(error, MethodNotAllowed):
         headers.append((b"Allow", ", ".join(error.allowed).encode()))
-    if isinstance(error, RangeNotSatisfiable):
-        headers.append((b"Content-Range", b"bytes */%d" % error.size))
     if status == 401:
         headers.append((b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"'))
-    if isinstance(error, Overloaded):
-        headers.append((b"Retry-After", b"%d" % RETRY_AFTER_SECONDS))
     if path == b"/v1" or path.startswith(b"/v1/"):
         return _problem(status, code, detail, headers)
     content = {"status": "Failure", "error": code, "detail": detail}
     return json_answer(content, status, headers)
+
+
+def error_headers(error: BaseException, status: int) -> list[tuple[bytes, bytes]]:
+    """Return the headers that an error has in all APIs."""
+    if isinstance(error, RangeNotSatisfiable):
+        return [(b"Content-Range", b"bytes */%d" % error.size)]
+    return [RETRY_AFTER] if status == 503 else []
 
 
 def _problem(status: int, code: str, detail: str, headers: list[tuple[bytes, bytes]]) -> Answer:

@@ -84,8 +84,7 @@ class BucketRules:
         return self.has_public_policy or (counts and self.acl.is_public)
 
 
-@attrs.frozen(kw_only=True)
-class Access:
+class Access(msgspec.Struct, frozen=True, kw_only=True):
     """A request for something that not every client may do."""
 
     bucket: Bucket

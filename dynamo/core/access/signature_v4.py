@@ -15,9 +15,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
+from typing import ClassVar
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import attrs
+import msgspec
 
 from dynamo.core.query import (
     parse_query,
@@ -45,7 +47,6 @@ _HEADER = re.compile(
     rb"\s*Signature=([0-9a-f]{64})\s*"
 )
 _TIME = re.compile(rb"([0-9]{4})([0-9]{2})([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z")
-_SPACES = re.compile(rb"\s+")
 _MOVED = re.compile(
     rb"content-(?:md5|type)|x-amz-(?!algorithm|checksum-|content-sha256|credential|date|expires"
     rb"|sdk-|security-token|signature|signedheaders|user-agent).+"
@@ -53,8 +54,7 @@ _MOVED = re.compile(
 """Matches the names of headers that a link may have in its query."""
 
 
-@attrs.frozen
-class RequestLine:
+class RequestLine(msgspec.Struct, frozen=True):
     """The parts of a request that a signature covers."""
 
     method: bytes
@@ -69,8 +69,7 @@ class RequestLine:
     """A slash and the bucket's name, if the Host header names the bucket instead of the path."""
 
 
-@attrs.frozen
-class ClientSignature:
+class ClientSignature(msgspec.Struct, frozen=True):
     """The signature of a request, as the client sent it."""
 
     key_id: str
@@ -90,7 +89,7 @@ class ClientSignature:
     is_link: bool = False
     """True if the signature is in the query."""
 
-    version = ALGORITHM.decode()
+    version: ClassVar[str] = ALGORITHM.decode()
 
     @property
     def made(self) -> float:
@@ -100,13 +99,11 @@ class ClientSignature:
     def is_made_with(self, secret: str, line: RequestLine) -> bool:
         """Return True if `secret` makes this signature for the request."""
         key = signing_key(secret, self.scope)
-        for path in (line.path, _encode_once(line.path)):
-            # Some clients escape other characters in the path that they sign than in the one that
-            # they send. Both name the same file.
-            made = sign(key, self._text(path, line))
-            if hmac.compare_digest(made, self.value):
-                return True
-        return False
+        if hmac.compare_digest(sign(key, self._text(line.path, line)), self.value):
+            return True
+        # Some clients escape other characters in the path that they sign than in the one that they
+        # send. Both name the same file.
+        return hmac.compare_digest(sign(key, self._text(_encode_once(line.path), line)), self.value)
 
     def describe(self, line: RequestLine) -> dict[str, bytes]:
         """Return what a client has to sign for the request, by the names that AWS has for it."""
@@ -122,11 +119,13 @@ class ClientSignature:
 
     def _canonical_request(self, path: bytes, line: RequestLine) -> bytes:
         headers = b"".join(
-            name + b":" + _SPACES.sub(b" ", line.fields.get(name, b"").strip()) + b"\n"
-            for name in self.signed_headers
+            [
+                b"%b:%b\n" % (name, b" ".join(line.fields.get(name, b"").split()))
+                for name in self.signed_headers
+            ]
         )
         names = b";".join(self.signed_headers)
-        query = _canonical_query(line.query)
+        query = line.query and _canonical_query(line.query)
         return b"\n".join((line.method, path, query, headers, names, self.payload))
 
 
@@ -282,7 +281,9 @@ def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:
     covered = set(signed)
     if len(covered) < len(signed):
         raise _bad("The signature names a header twice.")
-    missing = {b"host", *(name for name in fields if name.startswith(b"x-amz-"))} - covered
+    missing = {name for name in fields.keys() - covered if name.startswith(b"x-amz-")}
+    if b"host" not in covered:
+        missing.add(b"host")
     # A link signs no body, so it cannot cover the hash of one either.
     missing.discard(b"x-amz-content-sha256")
     if missing:
@@ -319,6 +320,7 @@ def _require_day(time: bytes, scope: bytes) -> None:
         raise _bad("The time of the signature is not on the day that its credential names.")
 
 
+@lru_cache(maxsize=1000)  # All requests of one second have the same time.
 def _seconds(time: bytes) -> float:
     """Return the time of a signature in seconds since the epoch."""
     match = _TIME.fullmatch(time)

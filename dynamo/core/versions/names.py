@@ -8,6 +8,7 @@ a key has no special meaning.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
 from dynamo.errors import BadRequest
@@ -56,6 +57,17 @@ def decode_path(encoded: bytes) -> str:
             raise _bad("A percent sign in the path is not followed by two hexadecimal digits.")
         encoded = unquote_to_bytes(encoded)
     return decode_text(encoded)
+
+
+@lru_cache(maxsize=1000)  # Nearly all requests are for the same few buckets.
+def decode_bucket(encoded: str) -> str:
+    """Return the bucket's name in a variable of a route. Raise `BadRequest` if it is not valid."""
+    return check_bucket(decode_path(encoded.encode()))
+
+
+def decode_key(encoded: str) -> str:
+    """Return the key in a variable of a route. Raise `BadRequest` if it is not valid."""
+    return check_key(decode_path(encoded.encode()) if "%" in encoded else encoded)
 
 
 def encode_segment(name: str) -> str:

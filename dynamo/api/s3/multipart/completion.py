@@ -15,6 +15,7 @@ from blake3 import blake3
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.reading.conditions import OF_WRITES
+from dynamo.api.reading.metadata import HIDDEN_MARK
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import (
     DEFAULT,
@@ -53,7 +54,6 @@ from dynamo.api.s3.uploads import DEFAULT_TYPE, read_condition, read_document, r
 from dynamo.api.s3.xml import child_text, element, parse, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request_body import BufferedBody
-from dynamo.api.write_headers import HIDDEN_MARK
 from dynamo.coordinator.requests import Attempt, Upload, WriteResult, to_the_end
 from dynamo.coordinator.secrets.encryption import default_key
 from dynamo.coordinator.unfinished_uploads import PARTS_MAX, gather, remove_upload
@@ -97,7 +97,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     call.request.access.require("write", call.bucket, call.key)
     refuse_unsupported(call, makes_object=True)
     key, chosen = read_key(call), _read_choice(call)
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     meta = stored_meta(call.fields)
     if chosen is not None:
         meta[CHECKSUM_META] = " ".join(chosen)

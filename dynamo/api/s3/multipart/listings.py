@@ -41,7 +41,7 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
             store.coordinator, call.bucket, call.key, upload.id, after, limit + 1
         )
     shown = found[:limit]
-    owners = await _owners(store, call)
+    owners = _owners(store, call)
     elements = [
         element("Bucket", call.bucket),
         element("Key", call.key),
@@ -58,18 +58,18 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
         elements.append(element("ChecksumType", upload.chosen_checksum[1]))
     elements += [_part(each, upload.algorithm) for each in shown]
     answer = xml_answer("ListPartsResult", elements)
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     begun_ms = wall_ms_of(upload.version.stamp)
     answer.headers.extend(abort_headers(bucket.properties, call.key, begun_ms))
     return answer
 
 
-async def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
+def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
     """Return a function that names who began an upload and who will own its object.
 
     Both are the same, because an access key with a right acts for the owner of the bucket.
     """
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     initiator_of, owner_of = owners_in(store, bucket, "Initiator"), owners_in(store, bucket)
     return lambda notes: (initiator_of(notes), owner_of(notes))
 
@@ -103,7 +103,7 @@ async def list_uploads(store: S3Store, call: S3Call) -> Answer:
     uploads: list[str] = []
     is_truncated = False
     next_key = next_id = ""
-    owners = await _owners(store, call)
+    owners = _owners(store, call)
     async for name, entry in iter_uploads(store, call.bucket, prefix, delimiter, key, upload_id):
         if len(groups) + len(uploads) >= limit:
             is_truncated = limit > 0

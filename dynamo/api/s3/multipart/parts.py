@@ -6,11 +6,12 @@ import base64
 import os
 import re
 from collections.abc import AsyncGenerator, AsyncIterator
+from functools import partial
 
 import attrs
 
 from dynamo.api.parameters import read_attempt
-from dynamo.api.s3.bodies import CheckedBody, SentDigests
+from dynamo.api.s3.bodies import ObjectBody, SentDigests
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import claimed_checksums
 from dynamo.api.s3.copying import copied, read_source, source_headers, source_key
@@ -24,7 +25,7 @@ from dynamo.api.s3.multipart.pending import (
 )
 from dynamo.api.s3.objects import written_headers
 from dynamo.api.s3.store import S3Store
-from dynamo.api.s3.uploads import describe, read_upload
+from dynamo.api.s3.uploads import read_upload
 from dynamo.api.server.errors import Answer
 from dynamo.coordinator.requests import Upload, require_client
 from dynamo.coordinator.secrets.encryption import KEY_META, key_kind
@@ -63,8 +64,8 @@ async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number
     start, stop = _source_range(call, version.size)
     pieces = store.coordinator.stream(found, version, start, stop, from_key)
     source = StreamedBody(_while_client_stays(call, pieces), stop - start)
-    body = CheckedBody(source, SentDigests(), upload.algorithm, store.aside)
-    part = Upload(body=body, key=key, describe=lambda: describe(body, key))
+    body = ObjectBody(source, SentDigests(), upload.algorithm, store.aside)
+    part = Upload(body=body, key=key, describe=partial(body.describe, key))
     answer = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
     answer.headers.extend(source_headers(found))
     return answer

@@ -97,7 +97,8 @@ def expiration_headers(
     properties: BucketProperties, key: str, version: Version
 ) -> list[tuple[bytes, bytes]]:
     """Return the header that tells when the current version of an object expires."""
-    expiry = expiry_of(decode_rules(properties.document(LIFECYCLE)), key, version)
+    rules = properties.document(LIFECYCLE)
+    expiry = expiry_of(decode_rules(rules), key, version) if rules else None
     if expiry is None:
         return []
     date, rule_id = _header_values(*expiry)

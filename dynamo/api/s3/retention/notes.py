@@ -9,10 +9,14 @@ from dynamo.api.s3.retention.object_lock import LOCK_HOLD, LOCK_MODE, lock_heade
 from dynamo.api.s3.retention.tagging import tagging_headers, tags_of_header
 from dynamo.api.s3.rights.acls import acl_note, require_on_upload
 from dynamo.api.s3.store import S3Store
+from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.retention.tags import TAGS
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.documents import text_of
 from dynamo.core.versions.record import Version
+
+_HEADERS = (b"x-amz-object-lock-", b"x-amz-tagging")
+"""Beginnings of the headers that ask for a lock or for tags."""
 
 
 def read_notes(
@@ -22,6 +26,9 @@ def read_notes(
 
     `source` is the object whose tags a copy keeps, None if the request has the tags.
     """
+    is_asked = source is not None or call.has_headers(_HEADERS) or can_lock(bucket.properties)
+    if not is_asked:
+        return acl_note(store, call, bucket)
     notes = {**lock_notes(store, call, bucket.properties), **acl_note(store, call, bucket)}
     tags = tags_of_header(call) if source is None else text_of(source.notes, TAGS)
     for asked, action in (

@@ -50,7 +50,7 @@ async def get_lock(store: S3Store, call: S3Call) -> Answer:
             "Object Lock configuration does not exist for this bucket",
         )
     elements = [element("ObjectLockEnabled", "Enabled")]
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     default = default_retention(bucket.properties)
     if default is not None:
         period = element("Mode", default.mode), element(default.unit, default.count)

@@ -31,7 +31,7 @@ _BYTES_MAX = 64 * 1024
 async def get_versioning(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket keeps all versions. If it never did, the answer has no status."""
     call.request.access.require("see", call.bucket)
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     status = versioning_of(bucket.properties)
     return xml_answer("VersioningConfiguration", [element("Status", status)] if status else [])
 
@@ -111,7 +111,7 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
         elements.append(element("NextKeyMarker", encode(page.next[0])))
         if page.next[1]:
             elements.append(element("NextVersionIdMarker", page.next[1]))
-    owner_of = owners_in(store, await store.coordinator.find_bucket(call.bucket))
+    owner_of = owners_in(store, call.known_bucket)
     elements += [_entry(each, encode, owner_of(each.version.notes)) for each in page.versions]
     elements += group_elements(page.prefixes, encode)
     return xml_answer("ListVersionsResult", elements)

@@ -61,7 +61,7 @@ def _grantee(name: str, users: Users) -> str:
 
 def has_acl_headers(call: S3Call) -> bool:
     """Return True if the headers of a request ask for an ACL."""
-    return any(name.startswith((b"x-amz-acl", b"x-amz-grant-")) for name in call.fields)
+    return call.has_headers((b"x-amz-acl", b"x-amz-grant-"))
 
 
 def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:

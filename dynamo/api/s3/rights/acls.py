@@ -33,7 +33,7 @@ _OWNERS_ONLY = "bucket-owner-full-control"
 async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     """Return the ACL of a bucket."""
     call.request.access.require("GetBucketAcl", call.bucket)
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     rules = rules_of(bucket)
     acl = rules.acl if rules.has_acls else private_acl(bucket.properties.owner)
     return acl_answer(acl, store.users)
@@ -42,7 +42,7 @@ async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
 async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace the ACL of a bucket."""
     call.request.access.require("PutBucketAcl", call.bucket)
-    owner = (await store.coordinator.find_bucket(call.bucket)).properties.owner
+    owner = call.known_bucket.properties.owner
     await change_bucket_acl(store, call, await _requested(store, call, owner, owner))
     return Answer(200, [])
 

@@ -76,11 +76,10 @@ _NAMES = {
 }
 
 
-def action_name(method: str, level: str, chosen: str, query: Mapping[str, str]) -> str | None:
+def action_name(route: tuple[str, str, str], query: Mapping[str, str]) -> str | None:
     """Return the action of an operation, a name in `dynamo.core.access.s3_actions`.
 
-    `chosen` has the sub-resources of the request. None if the operation is not known.
+    `route` has the method, the level and the sub-resources. None if the operation is not known.
     """
-    parts = [part for part in chosen.split() if part != "versionId"]
-    found = _NAMES.get((method, level, " ".join(parts)))
+    found = _NAMES.get(route)
     return OF_VERSIONS.get(found or "", found) if query.get("versionId") else found

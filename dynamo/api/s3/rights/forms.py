@@ -63,6 +63,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
         b"transfer-encoding": b"chunked",  # The length of the file is not known yet.
     }
     form = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
+    form.known_bucket = await store.coordinator.find_bucket(form.bucket)
     await request.access.look_at_file(form.bucket, form.key)
     return _answer(form, fields, await objects.put(store, form))
 

@@ -91,7 +91,7 @@ async def delete_policy(store: S3Store, call: S3Call) -> Answer:
 async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket gives something to everybody, by its policy or in another way."""
     call.request.access.require("GetBucketPolicyStatus", call.bucket)
-    bucket = await store.coordinator.find_bucket(call.bucket)
+    bucket = call.known_bucket
     is_public = bucket.properties.public is not None or rules_of(bucket).is_public
     return xml_answer("PolicyStatus", (element("IsPublic", is_public),))
 

@@ -20,7 +20,7 @@ async def read_configuration(store: S3Store, call: S3Call, name: str) -> str:
     Raise `AccessDenied` if the client may not configure the bucket, and `NoSuchBucket`.
     """
     call.request.access.require("configure", call.bucket)
-    found = await store.coordinator.find_bucket(call.bucket)
+    found = call.known_bucket
     return found.properties.document(name)
 
 
