@@ -51,7 +51,10 @@ from dynamo.core.versions.actors import node_of, short_names
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.file_versions import is_delete_marker, is_id, versioning_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
-from dynamo.core.versions.names import check_bucket, check_key, decode_path
+from dynamo.core.versions.names import (
+    decode_bucket,
+    decode_key,
+)
 from dynamo.core.versions.record import Context, Version
 from dynamo.errors import BadRequest, NoSuchFile
 
@@ -117,7 +120,7 @@ class ObjectsApi:
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
     async def put_bucket(self, request: Request, bucket: str) -> Answer:
-        name = _bucket_name(bucket)
+        name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         data = await read_small(request, PROPERTIES_BYTES_MAX, "bucket's properties")
@@ -139,14 +142,14 @@ class ObjectsApi:
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
     async def get_bucket(self, request: Request, bucket: str) -> Answer:
-        name = _bucket_name(bucket)
+        name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         found = await self._coordinator.find_bucket(name)
         return json_answer(_counted_json(found, await self._coordinator.count_files([found])))
 
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
     async def delete_bucket(self, request: Request, bucket: str) -> Answer:
-        name = _bucket_name(bucket)
+        name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         node, _ = await self._coordinator.delete_bucket(
@@ -156,7 +159,7 @@ class ObjectsApi:
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
     async def list_objects(self, request: Request, bucket: str) -> Answer:
-        name = _bucket_name(bucket)
+        name = decode_bucket(bucket)
         given = read_query(request, _LIST_PARAMETERS)
         limit = read_count("limit", given.get("limit", str(LIST_LIMIT_MAX)), 10**9)
         page = await self._coordinator.list(
@@ -174,7 +177,7 @@ class ObjectsApi:
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["PUT"])
     async def put_object(self, request: Request, bucket: str, key: str) -> Answer:
-        name, path = _bucket_name(bucket), check_key(decode_path(key.encode()))
+        name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         refuse_unheeded(request.head.fields, PUT)
         upload = read_upload(request)
@@ -198,7 +201,7 @@ class ObjectsApi:
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
     async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
-        name, path = _bucket_name(bucket), check_key(decode_path(key.encode()))
+        name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         refuse_unheeded(request.head.fields, CONTEXT)
         request.foreground = True
@@ -219,7 +222,7 @@ class ObjectsApi:
         if not key:
             # The path ended in `/objects/`.
             return await self.list_objects(request, bucket)
-        name, path = _bucket_name(bucket), check_key(decode_path(key.encode()))
+        name, path = decode_bucket(bucket), decode_key(key)
         given = read_query(request, _GET_PARAMETERS)
         request.foreground = True
         return await serve_despite_replacement(lambda: self._answer(request, name, path, given))
@@ -269,10 +272,6 @@ class ObjectsApi:
             return None
         found = await self._coordinator.find_bucket(bucket)
         return self._coordinator.tokens.decode(token, found.bucket_id, key)
-
-
-def _bucket_name(encoded: str) -> str:
-    return check_bucket(decode_path(encoded.encode()))
 
 
 def _bucket_json(bucket: Bucket) -> dict[str, Any]:

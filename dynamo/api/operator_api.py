@@ -26,7 +26,7 @@ from dynamo.api.metrics import Metrics
 from dynamo.api.object_response import timestamp
 from dynamo.api.parameters import NO_PARAMETERS, read_query
 from dynamo.api.ring_api import change_json
-from dynamo.api.server.errors import JSON, Answer, NoSuchTask, json_answer
+from dynamo.api.server.errors import JSON, RETRY_AFTER, Answer, NoSuchTask, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.shared_page import SharedPage
 from dynamo.api.server.site import ApiRoutes
@@ -38,7 +38,11 @@ from dynamo.core.problems.snapshot import Problem
 from dynamo.core.versions.actors import short_names
 from dynamo.core.versions.file_versions import is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
-from dynamo.core.versions.names import check_bucket, check_key, decode_path
+from dynamo.core.versions.names import (
+    decode_bucket,
+    decode_key,
+    decode_path,
+)
 from dynamo.core.versions.record import Record
 from dynamo.errors import DynamoError
 from dynamo.interfaces import RingChangeControl, RingChangeStatus
@@ -109,7 +113,7 @@ class OperatorApi:
             content = {"status": "not ready", "problem": why.code, **self._name(request)}
             if request.access.kind != "nobody":
                 content["detail"] = why.says
-            return json_answer(content, 503)
+            return json_answer(content, 503, [RETRY_AFTER])
         return json_answer({"status": "ready", **self._name(request)})
 
     def _name(self, request: Request) -> dict[str, str]:
@@ -173,8 +177,8 @@ class OperatorApi:
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
     async def where(self, request: Request, bucket: str, key: str) -> Answer:
-        name = check_bucket(decode_path(bucket.encode()))
-        file = check_key(decode_path(key.encode()))
+        name = decode_bucket(bucket)
+        file = decode_key(key)
         partition, preference, replies = await self.coordinator.inspect(name, file)
         actors: set[str] = set()
         for reply in replies.values():

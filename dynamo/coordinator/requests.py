@@ -77,10 +77,6 @@ class Upload:
     """The client's own metadata, returned with the file."""
     notes: Mapping[str, str] = attrs.field(factory=dict)
     """Metadata that clients may change later, without writing the file again."""
-    md5: bytes | None = None
-    """The raw MD5 digest that the client announced. If it does not match, nothing is stored."""
-    sha256: bytes | None = None
-    """The raw SHA-256 digest that the client announced. If it does not match, nothing is stored."""
     in_chunks: bool = False
     """True if even a small body is stored in chunks, so that other files can share them."""
     key: bytes | None = None

@@ -12,7 +12,6 @@ All chunks in memory share one `MemoryBudget`.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from random import Random
 from typing import Any, NamedTuple
@@ -40,7 +39,7 @@ from dynamo.core.quorum import JointQuorum
 from dynamo.core.versions.documents import make_documents
 from dynamo.core.versions.record import WRITE_BYTES, Version
 from dynamo.core.versions.size_limits import CHUNKS_MAX
-from dynamo.errors import BadRequest, TooLarge
+from dynamo.errors import TooLarge
 from dynamo.interfaces import ClusterView, Replica
 from dynamo.wire import peer_messages
 
@@ -161,7 +160,7 @@ class BodyTransfer:
 
         `write` is the id of the write that will name the chunks.
 
-        Raises `TooLarge`, `BadRequest("digest_mismatch")`, `QuorumNotMet` and `StorageFull`.
+        Raises `TooLarge`, `QuorumNotMet`, `StorageFull`, and the errors of the body.
         """
         length = upload.body.length
         if length is not None and length > self.max_bytes:
@@ -171,8 +170,6 @@ class BodyTransfer:
         first = await upload.body.read(INLINE_MAX + 1)
         if len(first) > INLINE_MAX or (first and upload.in_chunks):
             return await self._take_chunks(upload, first, targets(), write)
-        if upload.md5 is not None or upload.sha256 is not None:
-            _Digests(upload).check(first)
         etag = blake3(first).hexdigest()
         body = first if upload.encrypt is None else upload.encrypt(first)
         return ReceivedBody(_draft(upload, write, len(first), etag, body=body))
@@ -182,7 +179,6 @@ class BodyTransfer:
     ) -> ReceivedBody:
         """Store a large body, whose beginning is `first`, as chunks."""
         spread = self._fan_out(targets, write)
-        digests = _Digests(upload)
         whole = blake3()
         chunks: list[bytes] = []
         size = 0
@@ -192,7 +188,6 @@ class BodyTransfer:
                 size += len(piece)
                 if size > self.max_bytes:
                     raise TooLarge("body", self.max_bytes)
-                digests.update(piece)
                 if chunks or len(piece) == CHUNK_BYTES or upload.encrypt is not None:
                     whole.update(piece)
                 if upload.encrypt is not None:
@@ -203,7 +198,6 @@ class BodyTransfer:
                 del piece  # The client may take long for the next one.
                 await spread.wait_for_room(self.timeout)
                 piece = await upload.body.read(CHUNK_BYTES)
-            digests.finish()
             await spread.complete(self.timeout)
         except BaseException:
             spread.discard(chunks)
@@ -373,33 +367,3 @@ def _draft(source: Upload, write: bytes, size: int, etag: str, **stored: Any) ->
         meta.update(described)
     notes = make_documents(source.notes) if source.notes else ()
     return Version("", 0, 0, write, size, etag, source.content_type, meta, notes=notes, **stored)
-
-
-class _Digests:
-    """The digests that the client announced, compared with those of the body."""
-
-    def __init__(self, upload: Upload) -> None:
-        self._claims = []
-        for name, claim in (("md5", upload.md5), ("sha256", upload.sha256)):
-            if claim is not None:
-                running = hashlib.new(name, usedforsecurity=False)
-                self._claims.append((name, running, claim))
-
-    def update(self, data: bytes) -> None:
-        for _, running, _ in self._claims:
-            running.update(data)
-
-    def finish(self) -> None:
-        """Raise `BadRequest("digest_mismatch")` if an announced digest is wrong."""
-        for name, running, claim in self._claims:
-            if running.digest() != claim:
-                raise BadRequest(
-                    "digest_mismatch",
-                    f"The body's {name.upper()} is {running.hexdigest()}, "
-                    f"but the request says {claim.hex()}. Nothing was stored.",
-                )
-
-    def check(self, data: bytes) -> None:
-        """Check the digests of a body that has arrived completely."""
-        self.update(data)
-        self.finish()

@@ -338,6 +338,7 @@ def test_a_bulk_delete_that_may_work_later_is_tried_again(
         ("PUT", "/kept?renameObject", {}),
         ("DELETE", "/kept?annotation&annotationName=a", {}),
         ("DELETE", "?invented-next-year", {}),
+        ("DELETE", "/kept?%20", {}),
         ("DELETE", "/kept", {"x-amz-if-match-size": "1"}),
         ("POST", "/kept?uploads", {"If-None-Match": "*"}),
         ("DELETE", "/kept", {"If-None-Match": "*"}),

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from functools import cached_property
 from typing import Any
-from urllib.parse import unquote_to_bytes
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -31,6 +30,7 @@ from dynamo.api.server.port import NO_BODY
 from dynamo.api.server.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.api.server.request_head import RequestHead
 from dynamo.api.server.response_channel import FRESH_S, ResponseChannel
+from dynamo.core.query import parse_query
 from dynamo.log import make_logger
 
 _log = make_logger()
@@ -118,9 +118,8 @@ class Request(WebRequest):
     @cached_property
     def args(self) -> dict[bytes, list[bytes]]:  # type: ignore[override]
         found: dict[bytes, list[bytes]] = {}
-        for piece in filter(None, self.head.query.split(b"&")):
-            name, _, value = piece.replace(b"+", b" ").partition(b"=")
-            found.setdefault(unquote_to_bytes(name), []).append(unquote_to_bytes(value))
+        for name, value in parse_query(self.head.query):
+            found.setdefault(name, []).append(value)
         return found
 
     @property
