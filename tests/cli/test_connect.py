@@ -14,10 +14,12 @@ PAGE = Path(__file__).parents[2] / "docs" / "S3.md"
 
 
 @pytest.mark.parametrize("name", S3_CLIENTS)
-def test_the_documentation_shows_the_settings(name: str) -> None:
-    client, text = S3_CLIENTS[name], settings_for(name, "http://127.0.0.1:9001")
-    shown = f"### {client.title}\n\n`dynamo connect {name}`:\n\n```{client.kind}\n{text}```\n"
-    assert shown in PAGE.read_text()
+def test_the_documentation_names_the_client(name: str) -> None:
+    assert f"| {S3_CLIENTS[name].title} | `{name}` |" in PAGE.read_text()
+
+
+def test_the_documentation_shows_the_settings_of_one_client() -> None:
+    assert f"```ini\n{settings_for('aws', 'http://127.0.0.1:9001')}```" in PAGE.read_text()
 
 
 def test_the_help_names_all_clients() -> None:

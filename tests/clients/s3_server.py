@@ -54,7 +54,7 @@ class S3Server:
         return self.python("boto3")["client"]
 
     def settings(self, client: str, bucket: str = "BUCKET") -> str:
-        """Return the text that `dynamo connect` prints for a client, and docs/S3.md shows."""
+        """Return the text that `dynamo connect` prints for a client."""
         text = settings_for(client, self.url, self.key_id, self.secret)
         return text.replace("BUCKET", bucket)
 

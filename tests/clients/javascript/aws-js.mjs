@@ -1,4 +1,4 @@
-// The AWS SDK for JavaScript. `client` comes from the settings in docs/S3.md.
+// The AWS SDK for JavaScript. `client` comes from `dynamo connect`.
 
 import { createReadStream } from "node:fs";
 import { readFile } from "node:fs/promises";

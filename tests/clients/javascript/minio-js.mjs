@@ -1,4 +1,4 @@
-// The MinIO SDK for JavaScript. `client` comes from the settings in docs/S3.md.
+// The MinIO SDK for JavaScript. `client` comes from `dynamo connect`.
 
 import { buffer } from "node:stream/consumers";
 import { readFile } from "node:fs/promises";
