@@ -87,6 +87,7 @@ async def test_one_node_of_three_refuses_requests_that_need_two(cluster: Cluster
 
     ready = await cluster.ask("n1", "GET", "/readyz")
     assert (ready.status, "n2 and n3" in ready.json()["detail"]) == (503, True)
+    assert ready.headers["retry-after"] == "1"
     assert (await cluster.ask("n1", "GET", "/healthz")).status == 200
     for method, key, body in (("PUT", "new", b"x"), ("GET", "before", None)):
         began = reactor.seconds()
