@@ -94,10 +94,6 @@ class _Seen:
 
     __slots__ = ("fields", "lines", "target")
 
-    # The parser looks for each of these. A name that is missing costs it an exception.
-    on_message_begin = on_headers_complete = on_message_complete = on_status = None
-    on_body = on_chunk_header = on_chunk_complete = None
-
     def __init__(self) -> None:
         self.target = b""
         self.fields: dict[bytes, bytes] = {}
