@@ -6,6 +6,7 @@ import ast
 import subprocess
 import sys
 from collections.abc import Iterator
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
@@ -48,6 +49,41 @@ def excesses(path: Path) -> Iterator[str]:
 def test_modules_and_functions_are_short_and_modules_have_docstrings() -> None:
     """A function's docstring does not count towards its length."""
     assert [(name_of(path), excess) for path in MODULES for excess in excesses(path)] == []
+
+
+def imported(tree: ast.AST, known: set[str]) -> Iterator[str]:
+    """Yield the known modules that a module imports, also in functions and for annotations."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names if alias.name in known)
+        elif isinstance(node, ast.ImportFrom):
+            assert node.level == 0, "a relative import would hide a circle"
+            for alias in node.names:
+                inner = f"{node.module}.{alias.name}"
+                yield from known & {inner if inner in known else node.module}
+
+
+def find_circle(trees: dict[str, ast.AST]) -> list[str]:
+    """Return modules that import each other in a circle, or [] if there are none."""
+    known = set(trees)
+    try:
+        TopologicalSorter({name: set(imported(trees[name], known)) for name in trees}).prepare()
+    except CycleError as error:
+        return error.args[1]
+    return []
+
+
+def test_no_files_import_each_other_in_a_circle() -> None:
+    assert find_circle({module(path): tree_of(path) for path in MODULES}) == []
+
+
+def test_a_circle_is_found_however_the_imports_are_written() -> None:
+    sources = {
+        "p.a": "from p import b",
+        "p.b": "def late():\n    import p.c",
+        "p.c": "if TYPE_CHECKING:\n    from p.a import A",
+    }
+    assert set(find_circle({name: ast.parse(sources[name]) for name in sources})) == set(sources)
 
 
 def test_no_generator_coroutines_and_no_reminders_of_unfinished_work() -> None:
