@@ -61,9 +61,9 @@ MUTANTS = (
         ("I6", "I1"),
         (
             Edit(
-                HANDOFF,
-                "replica = self.view.replica(target)",
-                "replica = self.view.replica(min(\n"
+                "dynamo.background.repair.hinted_handoff:HintedHandoff._send",
+                "self._send_to_target(self.view.replica(target)",
+                "self._send_to_target(self.view.replica(min(\n"
                 "        (m.name for m in self.view.ring.members\n"
                 "         if m.name not in (target, self.view.name)), default=target))",
             ),

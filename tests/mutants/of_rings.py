@@ -158,7 +158,7 @@ MUTANTS = (
         ("I7", "I1"),
         (
             Edit(
-                "dynamo.background.repair.hinted_handoff:HintedHandoff._resettle",
+                "dynamo.background.repair.hinted_handoff:HintedHandoff._send_to_owners",
                 "    await deliver_to_owners(",
                 "    return\n    await deliver_to_owners(",
             ),

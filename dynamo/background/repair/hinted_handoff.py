@@ -164,7 +164,6 @@ class HintedHandoff:
             return False
         await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
         gone, began = self._is_gone(target), self.seconds()
-        replica = self.view.replica(target)
         stuck = self._stuck.setdefault(target, {})
         calls, rows, hints, size = [], [], [], 0
         for row, hint in found:
@@ -175,12 +174,7 @@ class HintedHandoff:
                 continue  # When the record is repaired, a later round delivers it.
             if stuck.get(row) == record.context:
                 continue
-            merge = self._merge(hint, record)
-            if hint.bucket_id in self.buckets.gone:
-                told = self._tell_of_deleted(replica, merge, gone)
-            else:
-                told = self._resettle(merge) if gone else self._tell(replica, merge, row)
-            calls.append(Deferred.fromCoroutine(told))
+            calls.append(Deferred.fromCoroutine(self._send(target, self._merge(hint, record), row)))
             rows.append(row)
             hints.append(hint)
             size += sum(version.size for version in record.versions)
@@ -248,16 +242,20 @@ class HintedHandoff:
             return True
         return now - self._lacking.setdefault(row, now) >= LACKING_S
 
-    async def _tell_of_deleted(
-        self, replica: Replica, merge: peer_messages.Merge, gone: bool
-    ) -> None:
-        """Bring a record of a deleted bucket to the later bucket of that name, if it belongs there.
+    async def _send(self, target: str, merge: peer_messages.Merge, row: bytes) -> None:
+        """Bring the record of the hint in `row` to where it is needed now.
 
-        If its file was deleted, the target hears of that first. It may be about to bring the file.
+        That of a deleted bucket goes to the later bucket of that name, if it belongs there. If its
+        file was deleted, the target hears of that first. It may be about to bring the file.
         """
-        if merge.record.is_tombstone() and not gone:
-            await replica.call(merge)
-        await self.isolated.save(merge.bucket_id, merge.key, merge.record, missed=True)
+        if merge.bucket_id in self.buckets.gone:
+            if merge.record.is_tombstone() and not self._is_gone(target):
+                await self.view.replica(target).call(merge)
+            await self.isolated.save(merge.bucket_id, merge.key, merge.record, missed=True)
+        elif self._is_gone(target):
+            await self._send_to_owners(merge)
+        else:
+            await self._send_to_target(self.view.replica(target), merge, row)
 
     async def _send_piece(self, replica: Replica, row: bytes, record: Record) -> None:
         """Send the next chunks of a large file. Raise `_SentInPart` if there are more."""
@@ -280,7 +278,9 @@ class HintedHandoff:
             self._sent[row] = (record.context, done)
             raise _SentInPart
 
-    async def _tell(self, replica: Replica, merge: peer_messages.Merge, row: bytes) -> None:
+    async def _send_to_target(
+        self, replica: Replica, merge: peer_messages.Merge, row: bytes
+    ) -> None:
         """Send a record to its target and, while the ring changes, to the future owners too.
 
         `row` is that of the hint.
@@ -322,7 +322,7 @@ class HintedHandoff:
         layout = self.view.layout
         return layout.version > 0 and not layout.knows(target)
 
-    async def _resettle(self, merge: peer_messages.Merge) -> None:
+    async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
         """Store a record on all owners of its key, or a hint for each owner that is down."""
         copies = self.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
         await deliver_to_owners(self.view, copies, merge)

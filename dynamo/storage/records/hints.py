@@ -33,6 +33,10 @@ _U64 = struct.Struct(">Q")
 _ID, _KEY = 8, 16
 """Offsets in a hint's row key, at which the bucket id and the digest of the key begin."""
 
+UNKNOWN_TARGET = "(unknown)"
+"""The target of a hint that replaces lost ones. No member can have this name. So the record goes to
+all owners of its key, like that for a member that has left the ring."""
+
 RENEWED = 1 << 32
 """The sequence number of a hint that replaces a corrupt one. No delivery in progress knows it."""
 
@@ -174,6 +178,12 @@ def corrupt_hints(view: View, after: bytes, limit: int) -> tuple[list[bytes], by
         if looked >= limit:
             return found, row
     return found, b""
+
+
+def place_of(row: bytes, data: bytes) -> tuple[bytes, bytes] | None:
+    """Return the bucket id and the key that a hint is about, or None if it is corrupt."""
+    hint = _hint(row, data)
+    return None if hint is None else (hint.bucket_id, hint.key)
 
 
 def rewrite_hint(txn: Transaction, row: bytes, key: bytes) -> None:

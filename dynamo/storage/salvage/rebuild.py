@@ -9,6 +9,7 @@ lacks. If it has lost its own identity, it joins like a node with an empty disk.
    *strays* may be out of date. So a stray record counts only if the key index confirms it. If the
    index is lost too, it counts only where no other node has a copy.
 3. Indexes, references and sizes are derived from the records again.
+4. A copy for other nodes whose hints are lost gets a new one. A hint without a record is deleted.
 
 If the only copy of a record is lost and the index has its name, a corrupt row takes its place. So a
 read of the file fails, and does not claim that there is no such file.
@@ -36,6 +37,7 @@ from dynamo.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.storage.records import (
     accounting,
     bodies,
+    hints,
     key_index,
     record_rows,
     row_keys,
@@ -43,6 +45,7 @@ from dynamo.storage.records import (
 )
 from dynamo.storage.records.accounting import CommitEffects
 from dynamo.storage.records.key_index import CHANGES, PLACES, IndexEntry
+from dynamo.storage.records.record_rows import HELD
 from dynamo.storage.salvage.inspection import read_catalog, sound_rows
 from dynamo.wire.row_codec import (
     BODY,
@@ -116,11 +119,14 @@ class Rebuild:
     _unconfirmed: set[bytes] = attrs.field(factory=set)
     """The row keys of the records that come from strays which the index does not confirm."""
 
+    _targets: list[bytes] = attrs.field(factory=list)
+    """The ids of the targets of hints whose names are still known."""
+
     _is_behind: bool = False
     """True if the file may have had a later commit than the one that is copied."""
 
     def complete(self) -> None:
-        """Do steps 2 and 3 with the copied rows. Raises `StorageFault`."""
+        """Do steps 2 to 4 with the copied rows. Raises `StorageFault`."""
         self._in_batches(list(self._rows(CHANGES)), _apply_changes)
         if self.file is not None and any(self.gaps.values()):
             self._in_batches(self.file.stray_rows(), self._take_stray, BODY_ROWS)
@@ -132,11 +138,14 @@ class Rebuild:
         is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         if is_index_lost and self.gaps["records"]:
             self._in_batches(self._rows(bodies.BODIES, BODY_ROWS), self._check_body, BODY_ROWS)
-        for table in RECORD_ROWS:
-            for row, data in self._rows(table):
-                if not data:
-                    self._ranges.add(row)
-            self._in_batches(self._rows(table), partial(self._derive, table))
+        self._derive_all("records")
+        self._targets = [
+            hints.target_id_of(name)
+            for row, name in self.meta.items()
+            if row == hints.TARGET_PREFIX + hints.target_id_of(name)
+        ]
+        self._in_batches(self._rows(hints.HINTS), self._check_hint)
+        self._derive_all(HELD)
         self.losses.has_unknown = self._is_behind or (is_index_lost and bool(self.gaps["records"]))
         self.losses.has_lost_buckets = bool(self.gaps["buckets"])
 
@@ -237,6 +246,37 @@ class Rebuild:
             return
         _forget(txn, bucket_id, key)
 
+    def _check_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
+        """Delete a hint if the name of its target is lost, or its record."""
+        place = hints.place_of(row, data)
+        is_needed = place is None  # The scrub finds the key of a corrupt hint.
+        for table in RECORD_ROWS:
+            if place and txn.get(table, row_keys.row(*place)) is not None:
+                row_keys.mark(txn, table, *place)
+                is_needed = True
+        if not (is_needed and row.startswith(tuple(self._targets))):
+            txn.delete(hints.HINTS, row)
+
+    def _accept_held(self, txn: Transaction, bucket_id: bytes, key: bytes) -> bool:
+        """Return True if a copy for other nodes stays. It has a hint then.
+
+        It may be the only copy of an acknowledged write. Without a hint, nobody would get it.
+        """
+        if hints.has_hint_for(txn, self._targets, bucket_id, key):
+            return True
+        if self.gaps[HELD] and bucket_id not in self._buckets and not self.gaps["buckets"]:
+            # It is the rest of a long key whose beginning is lost, or its bucket is gone.
+            txn.delete(HELD, row_keys.row(bucket_id, key))
+            return False
+        hints.put_hint(txn, CommitEffects(), hints.UNKNOWN_TARGET, bucket_id, key)
+        return True
+
+    def _derive_all(self, table: str) -> None:
+        for row, data in self._rows(table):
+            if not data:
+                self._ranges.add(row)
+        self._in_batches(self._rows(table), partial(self._derive, table))
+
     def _derive(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
         """Check a record, and add it to all that is derived from records."""
         if not data:
@@ -245,6 +285,8 @@ class Rebuild:
         key = head + row[row_keys.BASE_BYTES :]
         kept = record_rows.look_whole(txn, table, bucket_id, key)
         if table == "records" and not self._accept(txn, bucket_id, key, kept):
+            return
+        if table == HELD and not self._accept_held(txn, bucket_id, key):
             return
         for digest in sorted(kept.record.chunk_digests()):
             accounting.change_references(txn, digest, 1)
