@@ -54,6 +54,8 @@ let stream = null;
 const seen = {id: null};
 let streamAfter = 0;
 let isConnected = false;
+/** The first question for the ring. It does not wait for the stream, which saves a round trip. */
+let firstRing = null;
 let asked = 0;
 let asking = false;
 let doubtful = false;
@@ -83,6 +85,7 @@ export function connect() {
     readPast(); // The node may have no stream to give now.
   });
   setInterval(tick, TICK_MS);
+  firstRing = readRing();
   follow();
   readPast();
 }
@@ -140,7 +143,7 @@ const EVENTS = {
   members: takeMembers,
   problems: takeProblems,
   ring(told) {
-    readRing();
+    renewRing(told);
     if (told.stage === "steady") cluster.change = null;
     else readAll();
   },
@@ -235,6 +238,14 @@ async function readAll() {
   } catch (error) {
     lose(error);
   }
+}
+
+/** Read the ring after an event about it, unless the first answer is that ring. */
+async function renewRing({version, stage}) {
+  const first = firstRing;
+  firstRing = null;
+  await first;
+  if (!first || stage !== "steady" || version !== cluster.ring?.version) await readRing();
 }
 
 async function readRing() {

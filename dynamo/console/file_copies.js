@@ -61,10 +61,15 @@ export function describeCopies({preference, replicas}) {
     }
     const has = replica.versions.filter(({id}) => newest.has(id)).length;
     if (has === newest.size && has) return {name, state: "has", text: has > 1 ? `has ${has === 2 ? "both" : `all ${has}`} versions` : "has it"};
+    if (isDeleted({replicas})) return {name, state: "late", text: "has no current version"};
     const text = replica.versions.length ? "has an older version, and gets the new one" : "has no copy yet";
     return {name, state: "late", text, keeper};
   });
 }
+
+/** Return true if the nodes know a file, and none has a version of it. */
+export const isDeleted = ({replicas}) =>
+  replicas.every(({versions}) => !versions.length) && replicas.some(({context}) => Object.keys(context ?? {}).length);
 
 function isCovered(id, context) {
   const dot = id.lastIndexOf(".");

@@ -14,7 +14,7 @@ export function show() {
   return html`<form class="card login" @submit=${submit}>
     <h1>Log in</h1>
     <p class="dim">An access key opens files, and the admin token shows the cluster. Give one of them, or both.
-      The log of the first node has one of each.</p>
+      The log of the first node says where to find one of each.</p>
     ${keyFields()}
     <p class="divider dim">and / or</p>
     ${tokenField()}

@@ -130,7 +130,7 @@ export class TaskQueue {
     if (this.paused) return;
     this.paused = error.message;
     const mine = (this.#pauses += 1);
-    let pause = Math.min(error.retryAfter ?? seconds, PAUSE_S_MAX);
+    let pause = Math.min(Math.max(error.retryAfter ?? 0, seconds), PAUSE_S_MAX);
     for (let waited = 0; waited < PATIENCE_S; waited += pause) {
       await this.#sleep(pause);
       if (mine !== this.#pauses) return;

@@ -2,7 +2,7 @@
 import {html} from "./vendor/lit-html.js";
 import {redraw} from "./drawing.js";
 import {encodeKey, get} from "./api.js";
-import {holders, ringOf} from "./file_copies.js";
+import {holders, isDeleted, ringOf} from "./file_copies.js";
 import {readable} from "./file_names.js";
 import {day, size} from "./format.js";
 
@@ -52,7 +52,8 @@ function copies(told, bucket, parts) {
   return html`<section class="card where">
     ${ringOf(told)}
     <div>
-      <p>${version ? `${size(version.size)}, changed ${day(version.modified)}` : "No node that answers has this file."}</p>
+      <p>${version ? `${size(version.size)}, changed ${day(version.modified)}`
+        : isDeleted(told) ? "This file was deleted. If its bucket keeps old versions, its folder offers to restore it." : "No node that answers has this file."}</p>
       ${holders(told)}
       <p><a href=${`#/files/${folder}/`}>Open its folder</a></p>
     </div>

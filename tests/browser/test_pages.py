@@ -149,7 +149,7 @@ def test_a_key_can_be_pasted_as_the_log_shows_it(show: Open) -> None:
     fields = page.js(
         "[...document.querySelectorAll('.login label input:not([type=radio])')].map(f => f.value)"
     )
-    assert fields == ["DK1", "the-secret"]
+    assert fields == ["DK1", "the-secret", ""]
 
 
 def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: Open) -> None:

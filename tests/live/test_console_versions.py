@@ -114,6 +114,14 @@ async def test_a_deleted_folder_comes_back(node, browser):
     page.wait("!document.querySelector('.deleted')", SOON_S)
     for name in NAMES:
         assert await owner.file("GET", FOLDER + name) == name.encode()
+    # An hour ago, which the dialog offers, the bucket was empty.
+    use(page, "Restore files")
+    page.wait_for_text("4 files did not exist then, and will stay.", SOON_S)
+    tab_to(page, "exact")
+    page.press(" ")
+    page.wait_for_text("4 files did not exist then, and will be deleted.", SOON_S)
+    page.press("Enter")
+    page.wait_for_text("Deleted here: 2", SOON_S)
     page.close()
 
 
@@ -123,7 +131,9 @@ async def test_an_old_version_of_a_deleted_file_is_opened_and_restored(node, bro
     await owner.file("PUT", name, b"<img src=x> first")
     await owner.keep_versions()
     await owner.file("DELETE", name)
-    page = owner.open(browser, "files/texts/")
+    page = owner.open(browser, f"where/texts/{quote(name, safe='')}")
+    page.wait_for_text("This file was deleted.", SOON_S)
+    use(page, "Open its folder")
     page.wait_for_text("Deleted here: 1", SOON_S)
     use(page, "<img")
     page.wait_for_text("This file is deleted.", SOON_S)
@@ -197,9 +207,19 @@ async def test_one_login_shows_the_cluster_and_the_files(node, browser):
     use(page, "Let my key use it")
     use(page, "Allow it")
     page.wait("document.querySelector('[data-name=\"a.svg\"]')", SOON_S)
+    # The token makes a bucket, and the key can use it at once.
+    page.js("location.hash = '#/files/'")
+    use(page, "New bucket")
+    fill(page, name="made")
+    page.press("Tab")
+    page.press(" ")
+    page.press("Enter")
+    page.wait_for_text("This bucket is empty.", SOON_S)
+    page.wait_for_text("Restore files…", SOON_S)
     page.close()
 
 
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_the_admin_adds_a_key_and_stays_logged_in_if_it_is_wrong(node, browser):
     key_id, secret = await make_key(node, "later", "read")
@@ -246,3 +266,5 @@ async def test_the_command_lists_versions_and_restores(node, monkeypatch, tmp_pa
     run(f"restore shell/dir/ --as-of {first['modified']}")
     assert await owner.file("GET", "dir/f") == b"1"
     assert "is no time" in run("restore shell/dir/ --as-of soon", 2)
+    monkeypatch.setenv("DYNAMO_KEY", "nonsense.secret")
+    assert "The access key is wrong." in run("versions shell/", 4)

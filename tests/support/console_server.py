@@ -147,6 +147,8 @@ class Handler(BaseHTTPRequestHandler):
                 page = keys[: int(given.get("limit", 1000))]
                 last = page[-1] if len(page) < len(keys) else None
                 return {"objects": [{"key": key} for key in page], "prefixes": [], "next": last}
+            case ["v1", "buckets", _, "deleted"]:
+                return {"versioning": "off", "objects": [], "prefixes": [], "next": None}
             case ["demo", "state"] if cluster.demo is not None:
                 nodes = [
                     {"name": n, "url": f"http://{cluster.members[n]['api']}", "state": state}
