@@ -170,6 +170,9 @@ class Credentials:
             return ADMIN
         if _equal(token, self.metrics_token):
             return METRICS
+        if dot:  # The tokens that a cluster makes have none.
+            why = f"The access key is wrong. It is written ID.SECRET, and ID begins with {ID_MARK}."
+            raise AccessDenied("wrong_token", why)
         raise AccessDenied("wrong_token", "The token is wrong.")
 
     def _by_password(self, given: bytes) -> Client:
