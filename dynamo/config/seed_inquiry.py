@@ -17,6 +17,7 @@ from typing import TypeVar
 import attrs
 
 from dynamo.config.schema import Address
+from dynamo.wire.member_certificates import certified_name
 
 PATIENCE_S = 3.0
 SEEDS_MAX = 16
@@ -47,15 +48,28 @@ def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedNews:
 
 def open_cluster_name(seeds: Iterable[Address]) -> str | None:
     """Return the name of the seeds' cluster if one of them tells it without a secret."""
+    return next(filter(None, _ask_each(seeds, lambda seed: _told(seed, "cluster_name"))), None)
 
-    def ask(seed: Address) -> str | None:
-        status, body = _get(seed, "/peer/hello")
-        try:
-            return str(json.loads(body)["cluster_name"]) if status == 200 else None
-        except (ValueError, KeyError, TypeError):
-            return None
 
-    return next(filter(None, _ask_each(seeds, ask)), None)
+def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
+    """Return True if a seed claims to be the node of this name. Nothing proves the claim."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    mark = certified_name(name).encode()
+
+    def ask(seed: Address) -> bool:
+        return mark in _certificate(seed, context) or _told(seed, "name") == name
+
+    return any(_ask_each(seeds, ask))
+
+
+def _told(seed: Address, field: str) -> str | None:
+    """Return a field of what a member without a secret says about itself."""
+    status, body = _get(seed, "/peer/hello")
+    try:
+        return str(json.loads(body)[field]) if status == 200 else None
+    except (ValueError, KeyError, TypeError):
+        return None
 
 
 def is_certified_by(seeds: Iterable[Address], authority: bytes) -> bool:
@@ -63,15 +77,16 @@ def is_certified_by(seeds: Iterable[Address], authority: bytes) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # A member's certificate has its name, and no address.
     context.load_verify_locations(cadata=authority.decode())
-    return any(_ask_each(seeds, lambda seed: _shakes_hands(seed, context)))
+    return any(_ask_each(seeds, lambda seed: _certificate(seed, context)))
 
 
-def _shakes_hands(seed: Address, context: ssl.SSLContext) -> bool:
+def _certificate(seed: Address, context: ssl.SSLContext) -> bytes:
+    """Return the certificate of a seed in DER, or b"" if it has none that `context` accepts."""
     try:
-        with socket.create_connection(seed, PATIENCE_S) as plain, context.wrap_socket(plain):
-            return True
+        with socket.create_connection(seed, PATIENCE_S) as plain, context.wrap_socket(plain) as tls:
+            return tls.getpeercert(binary_form=True) or b""
     except (OSError, UnicodeError):
-        return False
+        return b""
 
 
 def _ask_each(seeds: Iterable[Address], ask: Callable[[Address], T]) -> list[T]:

@@ -76,8 +76,8 @@ def test_a_node_that_joins_with_the_secret_alone_finds_the_name(
     machines: Machines,  # noqa: F811
 ) -> None:
     one, other = machines
-    one.leave_running("dynamo init --name n1", until="The cluster begins")
+    one.leave_running("dynamo init", until="The cluster begins")  # Both have one host name.
     invitation, _, name = one.run("dynamo invite").strip().partition(" --set cluster.name=")
     assert re.fullmatch(r"[a-z]+-[a-z]+", name)
-    other.leave_running(f"{invitation} --name n2", until=JOINED)
+    other.leave_running(invitation, until="-10-9-0-2 has joined the cluster")
     assert f"name: {name}" in other.run("cat node.yaml")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import sys
 from itertools import count, filterfalse
@@ -79,7 +80,10 @@ def command(
     address = check_address(address) if address else choose_address(seeds)
     named = () if cluster is None else (f"cluster.name={cluster}",)
     try:
-        config = _configure(conf, _values(seeds, name, address, (*named, *settings)))
+        values = _values(seeds, name, address, (*named, *settings))
+        if name is None:
+            _avoid_twin(conf, values, address)
+        config = _configure(conf, values)
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem))), WRONG_USE) from None
     except OSError as error:
@@ -96,6 +100,23 @@ def command(
         click.echo("It starts now. Ctrl-C stops it.", err=True)
         os.environ.pop(SECRET, None)  # The node reads it from the file, as it will next time.
         os.execv(words[0], words)
+
+
+def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:
+    """Add the address to the name of a new node if a seed has the same host name.
+
+    Machines that were made from one image often have.
+    """
+    from dynamo.config import build
+    from dynamo.config.first_start import other_seeds
+    from dynamo.config.seed_inquiry import has_seed_named
+
+    config = build(values, base=Path(conf).absolute().parent)
+    name = config.node.name
+    is_new = name == socket.gethostname() and not (config.node.data_dir / "store").exists()
+    if is_new and has_seed_named(other_seeds(config), name):
+        values["node"]["name"] = f"{name[:24]}-{re.sub(r'[.:]+', '-', address)[-39:]}"
+        click.echo(f"A member is named {name} already, so this node gets a longer name.", err=True)
 
 
 def _configure(conf: str, values: dict[str, Any]) -> Config:
