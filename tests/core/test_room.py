@@ -82,9 +82,9 @@ def test_a_shared_disk_counts_once() -> None:
     [
         (DiskState(full_in_s=20 * DAY, pace_known_s=3 * DAY), "will be full in 20 days"),
         (DiskState(full_in_s=20 * DAY, pace_known_s=HOUR), None),
-        (DiskState(size=1000 * GB, free=150 * GB, stored=800 * GB), "85 % full. It has 150 GB"),
+        (DiskState(size=1000 * GB, free=150 * GB, stored=800 * GB), "has only 150 GB left"),
         (DiskState(size=1000 * GB, free=150 * GB, stored=GB), None),
-        (DiskState(size=1000 * GB, free=GB), "99 % full"),
+        (DiskState(size=1000 * GB, free=GB), "has only 1.0 GB left"),
         (DiskState(size=GB, free=GB // 2), None),
     ],
 )

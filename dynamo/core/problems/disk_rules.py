@@ -81,8 +81,7 @@ def _early_warning(disk: DiskState, me: str) -> str:
         return f"The disk of {me} will be full in {soon} if it goes on like this."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
-        used = 100 - 100 * disk.free // disk.size
-        return f"The disk of {me} is {min(used, 99)} % full. It has {spoken_size(disk.free)} left."
+        return f"The disk of {me} has only {spoken_size(disk.free)} left for new files."
     return ""
 
 
