@@ -45,6 +45,7 @@ tls:                       # PEM files for clients' connections. null: plain HTT
 
 cluster:
   name: demo               # the same on all nodes; nodes with another cluster name are ignored
+                           # It can never be changed. `dynamo init` gives a new cluster its own.
   seeds: []                # cluster addresses of some members, e.g. [192.0.2.10:7001]
                            # A new node joins through them. This node's own address may be in the
                            # list. With an empty list, a new node starts a cluster of its own.

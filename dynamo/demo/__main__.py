@@ -8,7 +8,7 @@ from contextlib import suppress
 
 if __name__ == "__main__":
     start = time.monotonic()  # noqa: TID251 (there is no reactor yet)
-    parser = argparse.ArgumentParser("python -m dynamo.demo", description=__doc__)
+    parser = argparse.ArgumentParser("dynamo demo", description=__doc__)
     parser.add_argument("conf", nargs="*", help="one file for each node (default: three nodes)")
     parser.add_argument("--port", type=int, default=8000, help="port of the demo's page")
     arguments = parser.parse_args()

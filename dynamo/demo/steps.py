@@ -113,7 +113,7 @@ class Demo:
             for node in nodes:
                 screen.plain(f"  {node.name}  {node.url}  pid {node.pid}, log {node.log}")
         screen.plain("In another terminal, store a file in one node and read it from another:")
-        screen.plain(f"  curl -T README.md {nodes[0].url}{path_of('readme')}")
+        screen.plain(f"  echo hello | curl -T - {nodes[0].url}{path_of('readme')}")
         screen.plain(f"  curl {nodes[-1].url}{path_of('readme')}")
         self.session.begin(url)
 

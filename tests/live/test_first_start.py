@@ -142,7 +142,6 @@ def machines(tmp_path: Path) -> Iterator[tuple[Machine, Machine]]:
 def test_a_new_user_gets_from_nothing_to_two_nodes_with_tls_and_a_key(
     machines: tuple[Machine, Machine],
 ) -> None:
-    """With `pip install dynamo-node` on both machines, these are six commands."""
     one, other = machines
     invite, _, make_bucket, login = one.leave_running("dynamo init --name n1", until="DYNAMO_KEY=")[
         1:

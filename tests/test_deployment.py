@@ -1,0 +1,85 @@
+"""Tests of the files in conf/ for compose, Helm, Prometheus and Grafana. No container is started.
+
+A test is skipped if this machine lacks the program that it needs.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from dynamo.config import Config, load
+from dynamo.wire.node_info import DiskSpace
+from tests.support.s3 import S3Cluster
+
+CONF = Path(__file__).parent.parent / "conf"
+RULES = CONF / "prometheus" / "dynamo-rules.yml"
+DASHBOARD = CONF / "grafana" / "dynamo.json"
+SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
+
+
+def run(program: str, *args: str | Path) -> str:
+    if shutil.which(program) is None:
+        pytest.skip(f"{program} is not installed")
+    done = subprocess.run([program, *args], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def config_of(environ: dict[str, str], folder: Path) -> Config:
+    environ = {**environ, "DYNAMO_NODE_DATA_DIR": str(folder)}
+    return load(CONF / "container.yaml", host_name="container", environ=environ)
+
+
+def test_the_example_fills_in_the_compose_file(tmp_path: Path) -> None:
+    example = dict(re.findall(r"^(\w+)=(.*)$", (CONF / "compose/env.example").read_text(), re.M))
+    text = (CONF / "compose/compose.yaml").read_text()
+    filled = re.sub(r"\$\{(\w+)[^}]*\}", lambda name: example[name[1]] or SECRET, text)
+    config = config_of(yaml.safe_load(filled)["services"]["node"]["environment"], tmp_path)
+    assert config.advertise.cluster == config.cluster.seeds[0]
+    assert (config.node.name, config.access, config.cluster.secret) == ("n1", "keys", SECRET)
+
+
+def test_the_pods_of_the_chart_find_each_other(tmp_path: Path) -> None:
+    run("helm", "lint", "--strict", CONF / "helm/dynamo")
+    made = yaml.safe_load_all(run("helm", "template", "store", CONF / "helm/dynamo"))
+    (nodes,) = (each["spec"] for each in made if each["kind"] == "StatefulSet")
+    variables = nodes["template"]["spec"]["containers"][0]["env"]
+    for number in range(nodes["replicas"]):
+        pod = f"store-{number}"
+        environ = {
+            v["name"]: v.get("value", SECRET).replace("$(DYNAMO_NAME)", pod) for v in variables
+        }
+        config = config_of({**environ, "DYNAMO_NAME": pod}, tmp_path)
+        assert config.advertise.cluster == config.cluster.seeds[number]
+        assert config.advertise.cluster.host.startswith(f"{pod}.{nodes['serviceName']}.")
+
+
+def test_prometheus_takes_the_rules_and_the_queries_of_the_dashboard(tmp_path: Path) -> None:
+    run("promtool", "check", "config", "--syntax-only", CONF / "prometheus/prometheus.yml")
+    panels = json.loads(DASHBOARD.read_text())["panels"]
+    queries = [target["expr"] for panel in panels for target in panel.get("targets", ())]
+    rules = [
+        {"record": f"query:{number}", "expr": query.replace("$__rate_interval", "1m")}
+        for number, query in enumerate(queries)
+    ]
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "all", "rules": rules}]}))
+    run("promtool", "check", "rules", RULES, tmp_path / "rules.yml")
+
+
+def test_a_node_has_each_metric_of_the_rules_and_the_dashboard() -> None:
+    s3 = S3Cluster(1)
+    s3.make_bucket()
+    (node,) = s3.cluster.up
+    node.room_store.disk.health.space = DiskSpace(100, 40, bytes_per_day=1)
+    told = s3.ask("GET", "/metrics", port=node.config.listen.api.port).body.decode()
+    used = set(re.findall(r"\bdynamo_\w+", RULES.read_text() + DASHBOARD.read_text()))
+    assert len(used) > 10
+    assert used - set(re.findall(r"\bdynamo_\w+", told)) == set()
+    assert 'route="/<rest:path>"' in told, "the queries know requests of S3 clients by this route"
