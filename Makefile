@@ -138,7 +138,7 @@ package: $(STAMP) ## build the package dynamo-node, in dist/
 
 constraints: $(STAMP) ## write the versions of all packages here to constraints.txt
 	@{ echo "# The versions with which the tests passed. To install a node with the same ones:"; \
-		echo "#     pip install --constraint constraints.txt dynamo-node"; \
+		echo "#     pip install --constraint constraints.txt ."; \
 		$(BIN)/python -m pip freeze --exclude-editable; } > constraints.txt
 
 clean: ## remove the environment, caches and the demo's data
