@@ -217,7 +217,7 @@ def test_an_invalid_configuration_is_reported_in_the_nodes_own_words(
     (tmp_path / "bad.yaml").write_text("listen: {api: a:1, cluster: a:2}\nlog: {level: x}\n")
     process = start([str(tmp_path / "bad.yaml")])
     printed, _ = process.communicate(timeout=60)
-    assert "bad.yaml: log.level: 'x' is not a level" in printed
+    assert "bad.yaml, line 2: log.level: 'x' is not a level" in printed
     assert process.returncode == 1
 
 
