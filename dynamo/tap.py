@@ -29,6 +29,7 @@ from twisted.python.components import Componentized
 
 from dynamo import log
 from dynamo.config import Config, ConfigError, load, restart_request
+from dynamo.config.cluster_name import adopt_name
 from dynamo.config.environment import locate
 from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.errors import DynamoError
@@ -185,7 +186,7 @@ def makeService(options: Options) -> IService:
     try:
         check_twistd_paths(getattr(options, "parent", None) or {})
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
-        config = check_usable(config, path, os.environ)
+        config = adopt_name(check_usable(config, path, os.environ), socket.gethostname())
         # The import creates the reactor, so it must come after twistd has read its option
         # --reactor.
         from twisted.internet import reactor

@@ -5,6 +5,7 @@
     first_key      the first access key, on the node that has made it; the node never reads it
     open_access    says that the node has joined a cluster without access keys
     name           the name that `dynamo init` has given the cluster
+    adopted_name   the name that the node has taken from its seeds, if its configuration has none
     clients        the secret behind the certificates for clients, if the cluster has no secret
     ca.pem         the certificate authority that clients of this cluster can trust
     members.pem    the authority that members trust, unless the operator signs their certificates

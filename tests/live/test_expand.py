@@ -81,3 +81,16 @@ def test_a_node_that_joins_with_the_secret_alone_finds_the_name(
     assert re.fullmatch(r"[a-z]+-[a-z]+", name)
     other.leave_running(invitation, until="-10-9-0-2 has joined the cluster")
     assert f"name: {name}" in other.run("cat node.yaml")
+
+
+def test_a_file_that_names_no_cluster_joins_one_of_init(machines: Machines) -> None:  # noqa: F811
+    one, other = machines
+    one.leave_running("dynamo init --name n1", until="The cluster begins")
+    invitation = one.run("dynamo invite").strip()
+    (other.folder / "node.yaml").write_text(
+        "node: {name: n2}\n"
+        "listen: {api: 10.9.0.2:8001, cluster: 10.9.0.2:7001}\n"
+        f"cluster: {{seeds: [10.9.0.1:7001], secret_file: {one.folder}/data/n1/secrets/cluster}}"
+    )
+    other.leave_running("twistd -n dynamo --conf node.yaml", until=JOINED)
+    assert other.run("dynamo invite").strip() == invitation.replace("10.9.0.1", "10.9.0.2")

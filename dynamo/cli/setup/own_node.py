@@ -60,10 +60,12 @@ def load_conf(path: str, environ: Mapping[str, str]) -> Config:
     """Return a configuration with the secret of its node. Raise `Failure` if it is not valid."""
     # These need packages that take long to import.
     from dynamo.config import ConfigError, load
+    from dynamo.config.cluster_name import with_adopted_name
     from dynamo.config.first_start import with_secret
 
     try:
-        return with_secret(load(path, host_name=socket.gethostname(), environ=environ))
+        config = load(path, host_name=socket.gethostname(), environ=environ)
+        return with_secret(with_adopted_name(config))
     except ConfigError as error:
         raise Failure(str(error)) from None
 
