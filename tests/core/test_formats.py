@@ -17,6 +17,8 @@ RELEASED = {
     "protocol 1": "8887d0e0db3b8722",
     "protocol 2": "91f2c37d51adfe1d",
     "format 3": "b6ce3a9a226f5d73",
+    "protocol 3": "1edbda819bd1dd48",
+    "format 4": "260f8fe0bf2862e1",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
