@@ -297,16 +297,22 @@ def is_in_memory(pages: mmap.mmap, number: int, count: int) -> bool:
 @pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="Only Linux reads in the background.")
 @pytest.mark.parametrize("count", [1, 5])
 def test_the_system_reads_all_pages_of_a_value_in_the_background(
-    tmp_path: Path, count: int
+    tmp_path: Path, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It does so also if the first page is in memory already."""
+
+    def not_yet(*arguments):
+        """Ask the system, and act as if the disk were slow. Some disks answer within the call."""
+        read(*arguments)
+        raise BlockingIOError
+
+    read = os.preadv
     path, size = tmp_path / "data.mdb", count * PAGE_BYTES - PAGE_HEAD
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%04d" % number, b"v" * size) for number in range(1000)])
     engine.close()
     forget(path)
     engine = LmdbEngine(tmp_path)
-    begun = 0
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for key in range(500, 600):
@@ -317,14 +323,14 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
             assert not is_in_memory(pages, first, count)
             if count > 1:
                 os.pread(file.fileno(), 1, first * PAGE_BYTES)
-            last = engine.begin_read("bodies", b"%04d" % key)
-            assert last in (0, first + count - 1)
-            begun += last > 0
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "preadv", not_yet)
+                last = engine.begin_read("bodies", b"%04d" % key)
+            assert last == first + count - 1
             looks = 0
             while not is_in_memory(pages, first, count):
                 looks += 1
                 assert looks < LOOKS_MAX
             assert engine.has_read(last)
             assert engine.begin_read("bodies", b"%04d" % key) == 0
-    assert begun > 50  # Sometimes the disk answers at once.
     engine.close()
