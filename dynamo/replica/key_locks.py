@@ -71,5 +71,7 @@ class _Turn:
         if taken is not None:
             await taken
 
-    async def __aexit__(self, *_: object) -> None:
-        self._locks._release(self._place)
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        # The garbage collector closes the coroutines of a stopped node, also those that wait.
+        if kind is not GeneratorExit:
+            self._locks._release(self._place)

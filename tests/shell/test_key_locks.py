@@ -35,3 +35,15 @@ def test_who_gives_up_waiting_does_not_block_the_next():
     hold(locks, log, "last")
     gate.callback(None)
     assert log == ["first", "last"]
+
+
+def test_a_holder_that_is_thrown_away_starts_nobody():
+    async def work():
+        async with locks.of(FILE):
+            await Deferred()
+
+    locks, log, holder = KeyLocks(), [], work()
+    holder.send(None)
+    hold(locks, log, "next")
+    holder.close()
+    assert log == []
