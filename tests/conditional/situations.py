@@ -451,6 +451,17 @@ def delete_marker_comes_between_the_scan_and_the_read(stage):
     stage.reach("z")
 
 
+@situation("b", a=200, gone=200, b=200, versionings=("Enabled", "Suspended"))
+def delete_marker_comes_between_the_promises_and_the_scan(stage):
+    stage.reach("x", Prepare="")
+    stage.create("x", "b")
+    stage.create("y", "a")
+    stage.reach("x", Scan="")
+    stage.delete("y", "gone")
+    stage.reach("x")
+    stage.read("z")
+
+
 @situation(404, a=200, gone=200, b=404)
 def delete_is_decided_while_a_replacement_begins(stage):
     stage.put("x", "a")

@@ -57,6 +57,13 @@ MUTANTS = (
         Edit(f"{PROPOSALS}:place_behind", "return stamp, etag,", 'return stamp, "~",'),
     ),
     _without(
+        "base-only-from-promises",
+        "A conditional version lies before a version `null` on which its condition was tested.",
+        "delete_marker_comes_between_the_promises_and_the_scan",
+        Edit(f"{PROPOSALS}:place_behind", "newest.version.place if", "FIRST if"),
+        versioning="Suspended",
+    ),
+    _without(
         "tags-move-a-version",
         "A change of its tags gives a conditional version another place.",
         "tags_change_during_a_replacement",

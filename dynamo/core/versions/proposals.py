@@ -102,8 +102,9 @@ def place_behind(known: Record, newest: FileVersion | None, ballot: int = 0) -> 
     the place lies before that of any conditional write that is still to come.
     """
     places = [version.place for version in known.versions]
-    if newest is not None and newest.id != NULL:
-        places.append((newest.stamp, "", 0))
+    if newest is not None:
+        # The version `null` may have been written after the record was read.
+        places.append(newest.version.place if newest.id == NULL else (newest.stamp, "", 0))
     stamp, etag, last = max(places, default=FIRST)
     return stamp, etag, ballot or last + 1
 
