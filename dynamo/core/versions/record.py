@@ -453,10 +453,22 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
                 # Here a context may cover newer versions. Only a tombstone from the time when the
                 # bucket kept siblings says by its context what was deleted.
                 kept = [_fuller(mine, theirs, dot) for dot in {**mine, **theirs}]
+                if self.replaced or other.replaced:
+                    kept = [v for v in kept if not (self._follows(v) or other._follows(v))]
             if kept:
                 kept = [_with_all_notes(max(kept, key=lambda v: v.order), before)]
             return _record(union, kept, before, self.replaced, other.replaced, latest=True)
         return _record(union, kept, before, self.replaced, other.replaced)
+
+    def _follows(self, plain: Version) -> bool:
+        """Return True if a conditional version here has replaced a try of the same plain write.
+
+        Two tries that overlap get two stamps. The higher one must not undo what followed the lower.
+        """
+        stamp = self.replaced.get(plain.write)
+        if stamp is None or plain.follows:
+            return False
+        return any(v.follows and v.follows[0] <= stamp for v in self.versions)
 
     def covers(self, other: Record, *, latest: bool = False) -> bool:
         """Return True if a merge with `other` would change nothing."""
