@@ -148,7 +148,9 @@ class Disks:
     def _lose(self, host: Host, fault: PlannedFault) -> None:
         if 0.5 < fault.amount < 1:
             copies = host.config.replication.n
-            host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, copies))
+            hosts = self._world.hosts.values()
+            others = [h.drive.durable() for h in hosts if h is not host and h.node is not None]
+            host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, copies, others))
         else:
             host.drive.wipe()
 
@@ -171,8 +173,13 @@ class Disks:
             drive.stalled = stalled
 
 
-def _rebuilt(before: DriveSnapshot, rng: Random, copies: int) -> DriveSnapshot:
-    """Return a member's data directory after some tables have lost a range of their rows."""
+def _rebuilt(
+    before: DriveSnapshot, rng: Random, copies: int, others: list[DiskView]
+) -> DriveSnapshot:
+    """Return a member's data directory after some tables have lost a range of their rows.
+
+    As with flipped bits, the body of a file is damaged only if one of the `others` has it.
+    """
     engine = MemoryEngine()
     rebuild = Rebuild(None, engine, is_alone=False, copies=copies)
     for name, table in before.tables.items():
@@ -180,7 +187,7 @@ def _rebuilt(before: DriveSnapshot, rng: Random, copies: int) -> DriveSnapshot:
         if keys and rng.random() < DAMAGED_PART:
             first, last = sorted(rng.choices(keys, k=2))
             rebuild.gaps[name].append(gap := Gap(first, last + b"\x00", "its pages are lost"))
-            keys = [key for key in keys if not gap.has(key)]
+            keys = [key for key in keys if not gap.has(key) or _is_last_body(name, key, others)]
         if name == "meta":
             rebuild.meta = {key: table.values[key] for key in keys}
         elif name not in DERIVED:
@@ -191,6 +198,10 @@ def _rebuilt(before: DriveSnapshot, rng: Random, copies: int) -> DriveSnapshot:
     )
     finish_store(rebuild, given)
     return DriveSnapshot(engine.tables, before.chunks, engine.number())
+
+
+def _is_last_body(table: str, row: bytes, others: list[DiskView]) -> bool:
+    return table == "bodies" and all(other.get(table, row) is None for other in others)
 
 
 def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
