@@ -74,7 +74,7 @@ KNOWN: dict[str, tuple[int, ...]] = {
     "owners-not-distinct": (1,),
     "page-drops-its-last": (1,),
     "pause-unnoticed": (),
-    "pulled-before-all-use-it": (46,),
+    "pulled-before-all-use-it": (),
     "put-keeps-what-it-covers": (1,),
     "r-minus-one": (),
     "reads-by-the-coming-ring": (1,),
