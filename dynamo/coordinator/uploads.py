@@ -103,6 +103,18 @@ class StoredBody:
     holders: tuple[str, ...]
     """Members to fetch missing chunks from, the best first."""
 
+    @classmethod
+    def of(cls, version: Version, holders: tuple[str, ...]) -> StoredBody:
+        """Return the body of a version in chunks, which the `holders` are likely to have."""
+        return cls(
+            size=version.size,
+            etag=version.etag,
+            chunk_size=version.chunk_size,
+            chunks=version.chunks,
+            sizes=version.sizes,
+            holders=holders,
+        )
+
     @property
     def length(self) -> int | None:
         return self.size

@@ -66,7 +66,7 @@ class WrongSignature(AccessDenied):
         )
         texts = signature.describe(line).items()
         self.signed = {name: text.decode("utf-8", "replace") for name, text in texts}
-        """What this node has signed for the comparison, by the names that AWS has for it."""
+        """Return what this node has signed for the comparison, under the names of AWS."""
 
 
 NOBODY = Client("nobody")

@@ -231,14 +231,7 @@ async def _copied_upload(
 
 def _stored_body(found: ReadResult, version: Version) -> StoredBody:
     """Return the content of a version for another object, without reading its chunks."""
-    return StoredBody(
-        size=version.size,
-        etag=version.etag,
-        chunk_size=version.chunk_size,
-        chunks=version.chunks,
-        sizes=version.sizes,
-        holders=found.replicas,
-    )
+    return StoredBody.of(version, found.replicas)
 
 
 def _is_replaced(call: S3Call, header: str) -> bool:

@@ -103,14 +103,7 @@ def upload_again(
 
     body: StoredBody | StreamedBody
     if shares_chunks:
-        body = StoredBody(
-            size=version.size,
-            etag=version.etag,
-            chunk_size=version.chunk_size,
-            chunks=version.chunks,
-            sizes=version.sizes,
-            holders=found.replicas,
-        )
+        body = StoredBody.of(version, found.replicas)
     else:
         body = StreamedBody(coordinator.stream(found, version, 0, version.size), version.size)
     return Upload(

@@ -112,14 +112,7 @@ async def _keep_chunks(
         return ReceivedBody(draft)
     terms = coordinator.terms(found.bucket, options, "write")
     targets = coordinator.contents.targets(found.bucket, _record_of(found), terms)
-    stored = StoredBody(
-        size=draft.size,
-        etag=draft.etag,
-        chunk_size=draft.chunk_size,
-        chunks=draft.chunks,
-        sizes=draft.sizes,
-        holders=found.replicas,
-    )
+    stored = StoredBody.of(draft, found.replicas)
     return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
 
 
