@@ -46,4 +46,4 @@ docs/ARCHITECTURE.md follows one PUT and one GET through the files. docs/PROTOCO
 messages between nodes.
 """
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"

@@ -21,7 +21,10 @@ signed. This is commit 653158f5, which says that it speaks version 1 (`NodeInfo.
 CONDITIONAL_WRITES = 3
 """Owners decide on writes that have a condition. This is release 0.2.0."""
 
-SPEAKS = (FORWARDED_WRITES, CONDITIONAL_WRITES)
+HOSTS_AND_FEEDS = 4
+"""A host may run several members, and members keep feeds of changes. This is release 0.3.0."""
+
+SPEAKS = (FORWARDED_WRITES, HOSTS_AND_FEEDS)
 """The oldest and the newest version that this release speaks."""
 
 _PUBLISHED = re.compile(rb"v(\d{1,9});")
