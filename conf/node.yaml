@@ -17,6 +17,10 @@ node:
   zone: z1                 # nodes that can fail together, such as one rack, have the same zone;
                            # the copies of an object go to different zones if there are enough
   weight: 1.0              # share of the data, relative to other nodes; 2.0 stores twice as much
+  processes: 1             # processes of this node, each of which uses one core and stores a part of
+                           # the node's data; auto: one for each core that the node may use. They
+                           # share `limits` and the ports for clients. Each further one needs a
+                           # cluster port, 10 above the last: 7011, 7021 ... (docs/OPERATING.md)
 
 listen:                    # host:port where this node listens; put IPv6 in quotes: "[::1]:8001"
   api: 127.0.0.1:8001      # for clients: REST, web console and metrics (TCP)
@@ -109,7 +113,8 @@ limits:
                            # it. It always keeps at least 5 % of the time.
   memory_bytes: 268435456  # memory for the bodies of all requests and answers together, 256 MiB
                            # A quarter is reserved for other nodes. If the rest is full, clients
-                           # wait, and then get status 503.
+                           # wait, and then get status 503. Each process needs 32 MiB of it, so
+                           # with more than 8 processes the default is higher.
   connections: 10000       # client connections at once; beyond that, the longest idle are closed
   silence_timeout: 20.0    # seconds until a request is dropped if its client stops sending it
   idle_timeout: 75.0       # seconds until an unused connection is closed, or one whose client does

@@ -17,8 +17,18 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.schema import Address, Config, ConfigError, MemberTlsConfig
-from dynamo.config.validation import ADDRESS_SYNTAX, RULES, check, check_relations, refused, shown
+from dynamo.config.cores import count_cores
+from dynamo.config.schema import Address, Config, ConfigError, LimitsConfig, MemberTlsConfig
+from dynamo.config.validation import (
+    ADDRESS_SYNTAX,
+    MEMORY_BYTES_MIN,
+    PROCESSES_MAX,
+    RULES,
+    check,
+    check_relations,
+    refused,
+    shown,
+)
 
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))
@@ -86,6 +96,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     reachable = {key: address for key, address in listen.items() if key != "admin"}
     sections["advertise"] = {**reachable, **sections["advertise"]}
     _read_addresses(sections)
+    _count_processes(node, sections["limits"])
     try:
         outer = {name: section for name, section in sections.items() if name not in _INNER}
         config = msgspec.convert({**outer, "access": access}, Config)
@@ -96,6 +107,17 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
             check(key, attrgetter(key)(config))
     check_relations(config)
     return config
+
+
+def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
+    """Replace `auto` by a number. Raise the default of the memory if the processes need more."""
+    if node.get("processes") == "auto":
+        memory = limits.get("memory_bytes")
+        fit = memory // MEMORY_BYTES_MIN if isinstance(memory, int) else PROCESSES_MAX
+        node["processes"] = max(1, min(count_cores(), fit, PROCESSES_MAX))
+    if isinstance(count := node.get("processes"), int):
+        needed = max(LimitsConfig().memory_bytes, count * MEMORY_BYTES_MIN)
+        limits.setdefault("memory_bytes", needed)
 
 
 def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:

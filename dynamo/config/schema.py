@@ -15,6 +15,7 @@ import attrs
 import msgspec
 
 from dynamo.core.admission import TARGET_S
+from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.core.swim.settings import PROFILES, GossipSettings
 from dynamo.errors import DynamoError
 
@@ -89,6 +90,20 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     weight: float = 1.0
     """This node's share of the data, relative to the weights of the other nodes."""
+
+    processes: int = 1
+    """The members that this host runs, each in a process of its own. `auto` is counted already."""
+
+    @property
+    def host(self) -> str:
+        """The name of the host. `name` is that of one of its members (`dynamo.config.members`)."""
+        return host_of(self.name)
+
+    @property
+    def process(self) -> int:
+        """The index of this member in its host, from 0. If it is `processes` or more, the member
+        only runs until it has handed its data over."""
+        return index_of(self.name)
 
 
 class ListenConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -392,4 +407,4 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         needed = (listen.api, listen.cluster, advertise.api, advertise.cluster)
         optional = (each for each in (listen.s3, advertise.s3) if each is not None)
         hosts = (address.host for address in (*needed, *optional))
-        return (*advertise.names, self.node.name, *hosts)
+        return (*advertise.names, self.node.host, *hosts)

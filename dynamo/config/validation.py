@@ -16,6 +16,7 @@ from typing import Any
 
 import attrs
 
+from dynamo.config.members import PORT_STEP, member_config
 from dynamo.config.schema import Config, ConfigError, GossipConfig, ReplicationConfig
 from dynamo.core.swim.member import (
     IDENTITY_MAX,
@@ -27,8 +28,10 @@ from dynamo.core.swim.member import (
 
 NAME_BYTES_MAX = 128
 PARTITIONS_MAX = 1 << 16
+PROCESSES_MAX = 64
 MEMORY_BYTES_MIN = 32 * 1024 * 1024
-"""Less memory than this could not hold a few chunks and a batch of records from another node."""
+"""Less memory than this could not hold a few chunks and a batch of records from another node.
+Each process of a host needs so much."""
 
 SETTINGS_BYTES_MIN = 1024 * 1024
 """Less memory than this holds no more than a thousand buckets and rights."""
@@ -120,6 +123,11 @@ RULES: dict[str, Rule] = {
     ),
     "node.zone": Rule(_NAME, "e.g. z1", _is_name),
     "node.weight": Rule("a number above 0", "e.g. 1.0", _positive),
+    "node.processes": Rule(
+        f"a whole number from 1 to {PROCESSES_MAX}, or auto",
+        "e.g. 4, or auto for one on each core",
+        lambda value: 1 <= value <= PROCESSES_MAX,
+    ),
     "listen.api": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
     "listen.cluster": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:7001 or "[::1]:7001"'),
     "advertise.api": Rule(ADDRESS_SYNTAX, 'e.g. 192.0.2.10:8001 or "[2001:db8::1]:8001"'),
@@ -298,7 +306,29 @@ def check_relations(config: Config) -> None:
             raise ConfigError(f"cluster.{key}_file", f"is given beside cluster.{key}; keep one")
     _check_addresses(config)
     _check_ranges(config)
-    _check_length(config)
+    _check_processes(config)
+    _check_length(member_config(config, config.node.processes - 1))
+
+
+def _check_processes(config: Config) -> None:
+    """Raise `ConfigError` if the memory, the ports or the name do not suffice for all processes."""
+    count, memory = config.node.processes, config.limits.memory_bytes
+    if memory < count * MEMORY_BYTES_MIN:
+        raise ConfigError(
+            "limits.memory_bytes",
+            f"{memory} is too little for {count} processes, which share it; use "
+            f"{count * MEMORY_BYTES_MIN} or more, or lower node.processes",
+        )
+    last = member_config(config, count - 1)
+    for key, address in (("listen", last.listen.cluster), ("advertise", last.advertise.cluster)):
+        if address.port > 65535:
+            raise ConfigError(
+                f"{key}.cluster",
+                f"leaves no ports for {count} processes; use a port up to "
+                f"{65535 - (count - 1) * PORT_STEP}",
+            )
+    if len(last.node.name.encode()) > NAME_BYTES_MAX:
+        raise ConfigError("node.name", f"is too long for {count} processes; shorten it by 3 bytes")
 
 
 def _check_ranges(config: Config) -> None:

@@ -1,0 +1,44 @@
+"""The number of cores that this process may use, for `node.processes: auto`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+
+def count_cores(root: Path = Path("/")) -> int:
+    """Return the cores that the affinity and the control groups of this process allow.
+
+    A part of a core counts only if it is more than half of one. Only Linux spreads connections over
+    several processes, so other systems get 1. Tests give another `root` for `/proc` and `/sys`.
+    """
+    if sys.platform != "linux":
+        return 1
+    cores = min([len(os.sched_getaffinity(0)), *_quotas(root)])
+    return max(1, int(cores + 0.499))
+
+
+def _quotas(root: Path) -> Iterator[float]:
+    """Yield the limit in cores of each control group of this process, and of those above them."""
+    try:
+        lines = (root / "proc/self/cgroup").read_text().splitlines()
+    except (OSError, UnicodeError):
+        return
+    for _, controllers, path in (line.split(":", 2) for line in lines):
+        files: tuple[str, ...] = ("cpu.max",)
+        if "cpu" in controllers.split(","):  # Version 1 has a tree for each controller.
+            files = ("cpu.cfs_quota_us", "cpu.cfs_period_us")
+        elif controllers:
+            continue
+        group = PurePosixPath(path.lstrip("/"))
+        for each in (group, *group.parents):
+            folder = root / "sys/fs/cgroup" / controllers / each
+            # A group without a limit has "max" or -1 for its quota, or lacks the files.
+            with suppress(OSError, ValueError):
+                words = " ".join((folder / name).read_text() for name in files).split()
+                quota, period = map(int, words)
+                if quota > 0:
+                    yield quota / period
