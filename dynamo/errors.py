@@ -8,6 +8,7 @@
     │   ├── BucketExists, BucketLocked, FileExists
     │   ├── PreconditionFailed  a condition that does not hold for the file
     │   ├── Replaced            a repeated request whose result was replaced since
+    │   ├── PositionExpired     a position in a feed from which a reader cannot go on
     │   ├── NoSuchMember, NoSuchKey
     │   ├── Refused             a change of the ring that is not possible now
     │   ├── TooLarge            more bytes than this node accepts
@@ -170,6 +171,18 @@ class Replaced(CallersFault):
         super().__init__(
             "This request was already carried out once, and a newer write has replaced its result "
             "since. Nothing was changed this time."
+        )
+
+
+class PositionExpired(CallersFault):
+    """A position in a feed from which a reader cannot go on. `why` is a sentence."""
+
+    code = "position_expired"
+
+    def __init__(self, why: str) -> None:
+        super().__init__(
+            f"{why} Begin again with after=0, which reports all files that are there. Take the "
+            "others for deleted."
         )
 
 

@@ -1,0 +1,1 @@
+"""The rules of the feed of changes. docs/internals/feed.md explains them."""

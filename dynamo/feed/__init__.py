@@ -1,0 +1,1 @@
+"""The feed of changes: reading it for a client, and answering for this member."""
