@@ -54,6 +54,7 @@ from dynamo.coordinator.requests import (
 from dynamo.core.query import (
     parse_query,
 )
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.actors import short_names
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.names import (
@@ -102,7 +103,7 @@ class FormsApi:
         node, _ = await self._coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer({"status": "Success", "node": node})
+        return json_answer({"status": "Success", "node": host_of(node)})
 
     @app.route("/delete/bucket/", methods=["POST"])
     async def delete_bucket(self, request: Request) -> Answer:
@@ -112,7 +113,7 @@ class FormsApi:
         node, _ = await self._coordinator.delete_bucket(
             name, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer({"status": "Success", "node": node})
+        return json_answer({"status": "Success", "node": host_of(node)})
 
     @app.route("/create/file/", methods=["POST"])
     async def create_file(self, request: Request) -> Answer:
@@ -139,7 +140,7 @@ class FormsApi:
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
-        return json_answer({"status": "Success", "node": written.coordinator})
+        return json_answer({"status": "Success", "node": host_of(written.coordinator)})
 
     @app.route("/read/file/", methods=["POST"])
     async def read_file(self, request: Request) -> Answer:
@@ -152,7 +153,7 @@ class FormsApi:
             raise NoSuchFile(bucket, key)
         content = {
             "status": "Success",
-            "node": found.coordinator,
+            "node": host_of(found.coordinator),
             "url": f"/file/{encode_segment(bucket)}/{encode_key(key)}",
             "context": context_token(self._coordinator, found),
             "vector_clocks": _vector_clocks(found.clocks),
@@ -225,7 +226,11 @@ class FormsApi:
                 raise _missing("file")
             written = await self._put(request, fields, expect, upload)
         clocks = _vector_clocks(written.clocks)
-        content = {"status": "Success", "node": written.coordinator, "vector_clocks": clocks}
+        content = {
+            "status": "Success",
+            "node": host_of(written.coordinator),
+            "vector_clocks": clocks,
+        }
         return json_answer(content)
 
     async def _put(

@@ -1,16 +1,27 @@
-"""The JSON of members, which `GET /v1/cluster` and `GET /v1/events` both send."""
+"""The JSON of nodes, which `GET /v1/cluster` and `GET /v1/events` both send."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import attrs
 
+from dynamo.api.hosts.host_status import host_status
 from dynamo.api.object_response import timestamp
+from dynamo.core.ring.hosts import index_of
 from dynamo.core.ring.ring import Ring
 from dynamo.core.traffic import TrafficReport
 from dynamo.interfaces import MemberStatus
+
+
+def host_json(processes: Sequence[MemberStatus], ring: Ring) -> dict[str, Any]:
+    """Return a node as it is sent to clients. If it has several processes, they are listed."""
+    parts = [member_json(process, ring) for process in processes]
+    if len(parts) == 1 and not index_of(processes[0].name):
+        return parts[0]
+    whole = member_json(host_status(processes), ring)
+    return {**whole, "partitions": sum(part["partitions"] for part in parts), "processes": parts}
 
 
 def member_json(member: MemberStatus, ring: Ring) -> dict[str, Any]:

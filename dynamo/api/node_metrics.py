@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
+from dynamo.api.hosts.host_status import host_statuses
 from dynamo.api.metrics import Gauge
 from dynamo.background.rebalance.cleanup import Cleanup
 from dynamo.background.rebalance.disk_recovery import DiskRecovery
@@ -18,6 +19,7 @@ from dynamo.coordinator.requests import Defaults
 from dynamo.core.problems.rules import serving_problems
 from dynamo.core.problems.snapshot import Partitions, Snapshot
 from dynamo.core.quorum import majority
+from dynamo.core.ring.hosts import by_host, host_of
 from dynamo.core.ring.ring import Ring
 from dynamo.interfaces import ClusterView
 from dynamo.replica.batch_queue import BatchQueue
@@ -37,40 +39,44 @@ def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
 
     `defaults` has the quorum that the node must be able to reach.
     """
+    me = host_of(view.name)
     if not view.joined:
         why = view.why_not_joined()
         differs = any(known.problem for known in view.peers.by_name.values())
         if view.tcp_fallback.refusal:
             why, differs = f"{why} {view.tcp_fallback.refusal}", True
-        return Snapshot(name=view.name, joined=False, why_not_joined=why, mismatch=differs)
-    members = view.ring.members
-    n = min(defaults.n, len(members))
+        return Snapshot(name=me, joined=False, why_not_joined=why, mismatch=differs)
+    hosts = by_host(member.name for member in view.ring.members)
+    n = min(defaults.n, len(hosts))
     reads, writes = (majority(n) if c == "quorum" else min(c, n) for c in (defaults.r, defaults.w))
-    silent = tuple(member.name for member in members if not view.is_healthy(member.name))
-    alive = len(members) - len(silent)
+    silent = frozenset(m.name for m in view.ring.members if not view.is_healthy(m.name))
+    gone = tuple(host for host, names in hosts.items() if silent.issuperset(names))
+    alive = len(hosts) - len(gone)
+    # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough nodes are up.
+    owners_needed = reads if defaults.quorum == "strict" or alive < reads else 1
+    roles = {view.layout.role(name) for name in (view.name, *hosts.get(me, ()))}
     return Snapshot(
-        name=view.name,
-        role=view.layout.role(view.name),
+        name=me,
+        role="active" if "active" in roles else view.layout.role(view.name),
         copies=n,
         needed=max(reads, writes),
-        members=len(members),
+        members=len(hosts),
         alive=alive,
-        silent=silent,
-        partitions=_reachable(view.ring, frozenset(silent), reads, defaults.quorum == "strict"),
+        silent=gone,
+        silent_processes=tuple(sorted(name for name in silent if host_of(name) not in gone)),
+        partitions=_reachable(view.ring, silent, owners_needed),
     )
 
 
-def _reachable(ring: Ring, silent: frozenset[str], needed: int, strict: bool) -> Partitions:
+def _reachable(ring: Ring, silent: frozenset[str], needed: int) -> Partitions:
     """Count the partitions with all owners up, with some down, and with too few up for a read.
 
-    `silent` has the members that are down, `needed` the answers that a read needs. In a sloppy
-    quorum, fallbacks may answer for owners, so one owner is enough if enough members are up.
+    `silent` has the members that are down, `needed` the owners that a read needs.
     """
     if not silent:
         return Partitions(ring.partitions)
     hit = ring.owned_by_any(silent)
-    least = needed if strict or len(ring.members) - len(silent) < needed else 1
-    unreadable = sum(len(owners) - len(silent.intersection(owners)) < least for owners in hit)
+    unreadable = sum(len(owners) - len(silent.intersection(owners)) < needed for owners in hit)
     return Partitions(ring.partitions - len(hit), len(hit) - unreadable, unreadable)
 
 
@@ -81,10 +87,9 @@ def why_not_ready(view: Membership, defaults: Defaults) -> str:
 
 
 def status(view: Membership) -> dict[str, str]:
-    """Return "Live" or "Down" for each known member, for `/status/`."""
-    return {
-        m.name: "Live" if m.liveness in ("alive", "suspect") else "Down" for m in view.members()
-    }
+    """Return "Live" or "Down" for each known node, for `/status/`."""
+    nodes = host_statuses(view.members())
+    return {m.name: "Live" if m.liveness in ("alive", "suspect") else "Down" for m in nodes}
 
 
 def crowded(committer: GroupCommitter, view: ClusterView, filled: Iterable[BatchQueue]) -> bool:

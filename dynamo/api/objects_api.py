@@ -24,6 +24,7 @@ from dynamo.api.object_response import (
     context_token,
     found_headers,
     header_value,
+    node_headers,
     serve_despite_replacement,
     serve_version,
     timestamp,
@@ -47,6 +48,7 @@ from dynamo.api.write_headers import CONTEXT, PUT, read_small, read_upload, refu
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ListEntry, WriteResult
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.actors import node_of, short_names
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.file_versions import is_delete_marker, is_id, versioning_of
@@ -137,7 +139,7 @@ class ObjectsApi:
         node, made, new = await self._coordinator.put_bucket(
             name, properties, edit=sent.apply_to, attempt=read_attempt(request), left=has_left
         )
-        headers = [(b"X-Dynamo-Coordinator", header_value(node))]
+        headers = [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]
         return json_answer(_bucket_json(made), 201 if new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
@@ -155,7 +157,7 @@ class ObjectsApi:
         node, _ = await self._coordinator.delete_bucket(
             name, attempt=read_attempt(request), left=request.has_client_left
         )
-        return Answer(204, [(b"X-Dynamo-Coordinator", header_value(node))])
+        return Answer(204, [(b"X-Dynamo-Coordinator", header_value(host_of(node)))])
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
     async def list_objects(self, request: Request, bucket: str) -> Answer:
@@ -309,10 +311,7 @@ def _listed_json(listed: ListEntry) -> dict[str, Any]:
 
 
 def _written_headers(written: WriteResult) -> Headers:
-    return [
-        (b"X-Dynamo-Coordinator", header_value(written.coordinator)),
-        (b"X-Dynamo-Replicas", header_value(", ".join(written.replicas))),
-    ]
+    return list(node_headers(written.coordinator, written.replicas))
 
 
 def _pick(live: tuple[Version, ...], wanted: str) -> Version:
@@ -331,7 +330,7 @@ def _choices(context: str, live: tuple[Version, ...], headers: Headers) -> Answe
     versions = [
         {
             "id": version.id,
-            "node": node_of(version.actor),
+            "node": host_of(node_of(version.actor)),
             "modified": timestamp(wall_ms_of(version.stamp)),
             "size": version.size,
             "etag": version.etag,

@@ -3,49 +3,45 @@
 GET /healthz                    200 if the process is up
 GET /readyz                     200 if the node can serve clients, else 503 and the reason
 GET /metrics                    metrics in Prometheus' text format
-GET /v1/cluster                 all known members, and the change of the ring in progress
+GET /v1/cluster                 all known nodes, and the change of the ring in progress
 GET /v1/room                    used and free room, the largest buckets, growth, and a forecast
 GET /v1/ring/{bucket}/{key}     the key's partition and owners, and what each replica holds
 GET /v1/repair                  when each partition was last equal on all its owners
-GET /v1/background              the background tasks, and the share of time that they get
-POST /v1/background/{task}/pause    stop a task until it is resumed or the node restarts
-POST /v1/background/{task}/hurry    run a task without pauses until its work is done
-POST /v1/background/{task}/resume   let a paused or hurried task run normally again
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import reduce
 from typing import Any, Literal, Protocol
 
 import attrs
 import msgspec
 
-from dynamo.api.member_json import member_json
+from dynamo.api.hosts.host_status import group_by_host, host_status
+from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.member_json import host_json
 from dynamo.api.metrics import Metrics
 from dynamo.api.object_response import timestamp
-from dynamo.api.parameters import NO_PARAMETERS, read_query
 from dynamo.api.ring_api import change_json
-from dynamo.api.server.errors import JSON, RETRY_AFTER, Answer, NoSuchTask, json_answer
+from dynamo.api.server.errors import JSON, RETRY_AFTER, Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.shared_page import SharedPage
 from dynamo.api.server.site import ApiRoutes
-from dynamo.api.write_headers import refuse_unheeded
-from dynamo.background.runner import Runner
 from dynamo.cluster.membership import Membership
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.core.problems.snapshot import Problem
+from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.core.versions.actors import short_names
 from dynamo.core.versions.file_versions import is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.names import (
     decode_bucket,
     decode_key,
-    decode_path,
 )
 from dynamo.core.versions.record import Record
 from dynamo.errors import DynamoError
-from dynamo.interfaces import RingChangeControl, RingChangeStatus
+from dynamo.interfaces import MemberStatus, RingChangeControl, RingChangeStatus
 from dynamo.wire.peer_messages import InspectReply
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
@@ -72,7 +68,7 @@ class OperatorApi:
     why_not_ready: Callable[[], Problem | None]
     """Returns the worst problem that keeps this node from serving clients, or None."""
 
-    runner: Runner
+    processes: HostProcesses
 
     repair: Callable[[], Iterable[dict[str, Any]]]
     """Returns the state of each partition in anti-entropy (`AntiEntropy.iter_reports`)."""
@@ -99,6 +95,7 @@ class OperatorApi:
     def __attrs_post_init__(self) -> None:
         self._scraped = SharedPage(self.clock, lambda: self.metrics.pieces())
         self._compared = SharedPage(self.clock, self._comparisons)
+        self.processes.answer("repair", lambda _: self._compared.get())
 
     app = ApiRoutes()
 
@@ -118,7 +115,7 @@ class OperatorApi:
 
     def _name(self, request: Request) -> dict[str, str]:
         """Return the node's name for an answer, unless the client is a stranger."""
-        return {} if request.access.kind == "nobody" else {"node": self.view.name}
+        return {} if request.access.kind == "nobody" else {"node": host_of(self.view.name)}
 
     @app.route("/metrics", methods=["GET"])
     async def scrape(self, request: Request) -> Answer:
@@ -133,13 +130,14 @@ class OperatorApi:
     @app.route("/v1/cluster", methods=["GET"])
     async def cluster(self, request: Request) -> Answer:
         await self.view.refresh()
-        ring = self.view.ring
+        ring, hosts = self.view.ring, group_by_host(self.view.members())
         return json_answer(
             {
                 "cluster": self.cluster_name,
-                "node": self.view.name,
+                "node": host_of(self.view.name),
+                "process": self.view.name,
                 "ring_version": ring.version,
-                "members": [member_json(member, ring) for member in self.view.members()],
+                "members": [host_json(processes, ring) for processes in hosts.values()],
                 "change": change_json(self.view, self.changing, self.underway()),
                 "gossip": self._gossip(),
                 "oldest_protocol": self.view.protocol.oldest,
@@ -149,7 +147,10 @@ class OperatorApi:
         )
 
     def _gossip(self) -> dict[str, Any]:
-        """Return the state of the gossip protocol, which explains why a member counts as dead."""
+        """Return the state of the gossip protocol, which explains why a member counts as dead.
+
+        It is that of this process, and names members.
+        """
         view, gossip = self.view, self.view.gossip
         return {
             "health_score": view.gossip.health_score,
@@ -163,17 +164,20 @@ class OperatorApi:
 
     @app.route("/v1/repair", methods=["GET"])
     async def compared(self, request: Request) -> Answer:
-        return Answer(200, [(b"Content-Type", JSON)], await self._compared.get())
+        parts = (await self.processes.ask_all("repair")).values()
+        body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
+        return Answer(200, [(b"Content-Type", JSON)], body)
 
     def _comparisons(self) -> Iterable[bytes]:
-        """Yield the JSON for `/v1/repair` in pieces, because there may be many partitions."""
-        before = b'{"partitions":['
+        """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
+        before = b""
         for report in self.repair():
-            yield before + msgspec.json.encode(
-                {**report, "last_equal": _time(report["last_equal"])}
-            )
+            shown = {
+                "owners": hosts_of(report["owners"]),
+                "last_equal": _time(report["last_equal"]),
+            }
+            yield before + msgspec.json.encode({**report, **shown})
             before = b","
-        yield b"]}" if before == b"," else before + b"]}"
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
     async def where(self, request: Request, bucket: str, key: str) -> Answer:
@@ -187,55 +191,21 @@ class OperatorApi:
                 actors.update(record.context)
                 for version in record.siblings():
                     request.access.require_stored(name, file, version)
-        shown = short_names(actors)
-        liveness = {m.name: m.liveness for m in self.view.members()}
+        shown, hosts = short_names(actors), group_by_host(self.view.members())
         replicas = [
-            {"name": node, "liveness": liveness.get(node, "dead"), **_replica_json(reply, shown)}
-            for node, reply in replies.items()
+            _host_replica_json(host, hosts.get(host, ()), replies, shown)
+            for host in hosts_of(replies)
         ]
+        owners = hosts_of(preference.owners)
+        fallbacks = hosts_of(t.name for t in preference.targets if t.fallback_for)
         return json_answer(
             {
                 "partition": partition,
-                "preference": list(preference.owners),
-                "stand_ins": [t.name for t in preference.targets if t.fallback_for],
+                "preference": owners,
+                "stand_ins": [host for host in fallbacks if host not in owners],
                 "replicas": replicas,
             }
         )
-
-    @app.route("/v1/background", methods=["GET"])
-    def background(self, request: Request) -> Answer:
-        standings = [self.runner.status(name) for name in self.runner.names]
-        tasks = [attrs.asdict(standing) for standing in standings]
-        return json_answer(
-            {"tasks": tasks, "admission": attrs.asdict(self.runner.throttle_status())}
-        )
-
-    @app.route("/v1/background/<task>/pause", methods=["POST"])
-    def pause(self, request: Request, task: str) -> Answer:
-        name = self._task(request, task)
-        self.runner.pause(name)
-        return json_answer(attrs.asdict(self.runner.status(name)))
-
-    @app.route("/v1/background/<task>/hurry", methods=["POST"])
-    def hurry(self, request: Request, task: str) -> Answer:
-        name = self._task(request, task)
-        self.runner.hurry(name)
-        return json_answer(attrs.asdict(self.runner.status(name)))
-
-    @app.route("/v1/background/<task>/resume", methods=["POST"])
-    def resume(self, request: Request, task: str) -> Answer:
-        name = self._task(request, task)
-        self.runner.resume(name)
-        return json_answer(attrs.asdict(self.runner.status(name)))
-
-    def _task(self, request: Request, encoded: str) -> str:
-        """Return the name of the task in the path. Raise `NoSuchTask` if there is none."""
-        read_query(request, NO_PARAMETERS)
-        refuse_unheeded(request.head.fields)
-        name = decode_path(encoded.encode())
-        if name not in self.runner.names:
-            raise NoSuchTask(name, self.runner.names)
-        return name
 
 
 def _time(seconds: float | None) -> str | None:
@@ -247,15 +217,39 @@ def _record_of(reply: InspectReply) -> Record:
     return reply.owned.merge(reply.held) if reply.held.has_history() else reply.owned
 
 
-def _replica_json(reply: Any, names: Mapping[str, str]) -> dict[str, Any]:
-    """Return what one replica holds of a key, or why it is not known. `reply` may be an error.
+def _host_replica_json(
+    host: str,
+    processes: Sequence[MemberStatus],
+    replies: Mapping[str, InspectReply | Exception],
+    names: Mapping[str, str],
+) -> dict[str, Any]:
+    """Return what a node holds of a key, or why it is not known.
 
-    `names` has the name to show for each actor.
+    `replies` has those of all members that were asked. `names` has the name to show for each actor.
     """
-    if isinstance(reply, Exception):
-        why = str(reply) if isinstance(reply, DynamoError) else "gave no answer in time"
-        return {"error": why, "versions": [], "context": {}, "hint_for": [], "last_exchange": None}
-    record = _record_of(reply)
+    asked = {name: reply for name, reply in replies.items() if host_of(name) == host}
+    liveness = host_status(processes).liveness if processes else "dead"
+    told: dict[str, Any] = {"name": host, "liveness": liveness}
+    if len(processes) > 1:
+        told["processes"] = list(asked)
+    if answers := [reply for reply in asked.values() if not isinstance(reply, Exception)]:
+        kept_for = hosts_of(owner for reply in answers for owner in reply.hint_for)
+        record = reduce(Record.merge, map(_record_of, answers))
+        return {
+            **told,
+            **_record_json(record, names),
+            "hint_for": [owner for owner in kept_for if owner != host],
+            "last_exchange": _time(answers[0].exchanged),
+        }
+    name, error = next(iter(asked.items()))
+    why = str(error) if isinstance(error, DynamoError) else "gave no answer in time"
+    if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
+        why = f"its process {name} is away"
+    told["error"] = why
+    return {**told, "versions": [], "context": {}, "hint_for": [], "last_exchange": None}
+
+
+def _record_json(record: Record, names: Mapping[str, str]) -> dict[str, Any]:
     return {
         "versions": [
             {
@@ -269,6 +263,4 @@ def _replica_json(reply: Any, names: Mapping[str, str]) -> dict[str, Any]:
             if not is_delete_marker(version)
         ],
         "context": {names[actor]: n for actor, n in record.context.items()},
-        "hint_for": list(reply.hint_for),
-        "last_exchange": _time(reply.exchanged),
     }

@@ -5,7 +5,7 @@ GET /v1/problems    each problem, what it means for files, and what to do about 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import attrs
@@ -26,11 +26,15 @@ class ProblemsApi:
 
     problems: Callable[[], Problems]
     partitions: Callable[[], Partitions]
+    refresh: Callable[[], Awaitable[None]] | None = None
+    """Asks the other processes of this host for their problems."""
 
     app = ApiRoutes()
 
     @app.route("/v1/problems", methods=["GET"])
-    def listed(self, request: Request) -> Answer:
+    async def listed(self, request: Request) -> Answer:
+        if self.refresh is not None:
+            await self.refresh()
         return json_answer(problems_json(self.problems(), self.partitions()))
 
 

@@ -41,6 +41,7 @@ from dynamo.core.layout.change_plan import (
     why_not,
 )
 from dynamo.core.layout.layout import Layout
+from dynamo.core.ring.hosts import by_host, host_of, hosts_of
 from dynamo.core.ring.ring import RingMember
 from dynamo.errors import BadRequest, NotReady, Overloaded, Refused
 from dynamo.interfaces import ClusterView, MemberStatus, RingChangeControl, RingChangeStatus
@@ -125,7 +126,7 @@ class RingApi:
         asked = await read_json(request, _Leave)
         if asked.cancel and asked.force:
             raise BadRequest("bad_body", "Either cancel or force, not both.")
-        changing, name = self._ring_control(request), self.view.name
+        changing, name = self._ring_control(request), host_of(self.view.name)
         if asked.cancel:
             return self._answer_started(
                 await self._wait_for_start(changing.cancel_leave()), f"{name} stays in the ring"
@@ -171,7 +172,7 @@ class RingApi:
     def _answer_started(self, layout: Layout, what: str) -> Answer:
         content = {
             "status": "Success",
-            "node": self.view.name,
+            "node": host_of(self.view.name),
             "layout": layout.version,
             "stage": layout.stage,
             "detail": f"{what}. GET /v1/cluster shows the progress under `change`.",
@@ -202,20 +203,22 @@ def change_json(
     layout = layout_of(view)
     if layout.stage == "steady":
         return None
-    coming = {m.name for m in layout.next_members}
-    going = {
-        m.name for m in (layout.members if layout.stage == "coming" else layout.second_members)
-    }
+    before = layout.members if layout.stage == "coming" else layout.second_members
+    coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
     waits = [] if changing is None else changing.waits_for()
-    missing = [] if changing is None else changing.missing_members()
+    missing = [] if changing is None else hosts_of(changing.missing_members())
     return {
         "layout": layout.version,
         "stage": layout.stage,
-        "joining": sorted(coming - going),
-        "leaving": sorted(going - coming),
+        "joining": [host for host in coming if host not in going],
+        "leaving": [host for host in going if host not in coming],
+        "regrouping": [host for host, names in coming.items() if going.get(host, names) != names],
         "waits_for": waits if missing else [*waits, *underway.waits_for],
         "missing": missing,
-        "transfers": underway.transfers,
+        "transfers": [
+            msgspec.structs.replace(move, source=host_of(move.source), target=host_of(move.target))
+            for move in underway.transfers
+        ],
         "partitions_left": underway.partitions_left,
         "bytes": underway.bytes,
         "seconds_left": None if missing else underway.seconds_left,
@@ -309,7 +312,12 @@ def _plan_json(made: ChangePlan, why: str | None) -> dict[str, Any]:
     ratio = made.ratio
     return {
         "moves": [
-            {"partition": m.partition, "from": m.source, "to": m.target, "bytes": m.bytes}
+            {
+                "partition": m.partition,
+                "from": m.source and host_of(m.source),
+                "to": host_of(m.target),
+                "bytes": m.bytes,
+            }
             for m in made.moves
         ],
         "more": made.moved - len(made.moves),

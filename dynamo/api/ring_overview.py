@@ -21,6 +21,7 @@ from dynamo.api.server.errors import JSON, Answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.shared_page import SharedPage
 from dynamo.api.server.site import ApiRoutes
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.ring.overview import ROWS_MAX, partitions_to_show
 from dynamo.core.ring.ring import Ring
 from dynamo.interfaces import ClusterView
@@ -76,7 +77,7 @@ class RingOverviewApi:
         for partition in partitions_to_show(ring, coming, away):
             partitions.append(partition)
             yield b""
-        names = {m.name for each in (ring, coming) if each is not None for m in each.members}
+        names = {host_of(m.name) for each in (ring, coming) if each for m in each.members}
         numbers = {name: number for number, name in enumerate(sorted(names))}
         content = {
             "version": ring.version,
@@ -90,5 +91,5 @@ class RingOverviewApi:
 
 
 def _rows(ring: Ring, partitions: Sequence[int], numbers: dict[str, int]) -> list[list[int]]:
-    """Return the numbers of the owners of each partition."""
-    return [[numbers[name] for name in ring.owners(p, ring.copies)] for p in partitions]
+    """Return the numbers of the nodes that own each partition."""
+    return [[numbers[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]

@@ -122,6 +122,7 @@ class MemberDisk:
     """The disk of one member."""
 
     node: str
+    """The member's host."""
 
     id: str
     """It is equal for members that share a disk, and empty if that is not known."""
@@ -151,7 +152,7 @@ class Capacity:
     """The time until the first disk is full at its pace, None if no disk is known to fill."""
 
     full_first: str | None
-    """The member with that disk."""
+    """The node with that disk."""
 
 
 def find_capacity(members: Iterable[MemberDisk]) -> Capacity | None:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import PeerRefused
+from dynamo.wire.host_messages import HostQuestion
 from dynamo.wire.peer_messages import (
     BucketClaim,
     BucketForward,
@@ -26,7 +27,7 @@ from dynamo.wire.peer_messages import (
     StampReply,
 )
 from dynamo.wire.proposal_messages import Accept, Prepare, TakeOver
-from dynamo.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
+from dynamo.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS, RESERVED_DOTS
 
 SINCE: dict[type[PeerRequest], int] = {
     Reserve: RESERVED_DOTS,
@@ -38,6 +39,7 @@ SINCE: dict[type[PeerRequest], int] = {
     Prepare: CONDITIONAL_WRITES,
     Accept: CONDITIONAL_WRITES,
     TakeOver: CONDITIONAL_WRITES,
+    HostQuestion: HOSTS_AND_FEEDS,
 }
 """The version that introduced each request that the first one does not have."""
 

@@ -22,6 +22,7 @@ from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.older_peers import SINCE, call_older
 from dynamo.replica.peer_link import PeerLink
 from dynamo.wire import control_messages, first_release, node_info, peer_messages, proposal_messages
+from dynamo.wire.host_messages import HostQuestion
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
 from dynamo.wire.request_signing import Signer
@@ -58,6 +59,7 @@ QUEUES: dict[type[PeerRequest], str] = {
     proposal_messages.Prepare: "promise",
     proposal_messages.Accept: "write",
     proposal_messages.TakeOver: "agree",
+    HostQuestion: "pass",
 }
 """The queue that each kind of request waits in."""
 IN_FLIGHT = {

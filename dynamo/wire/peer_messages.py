@@ -45,6 +45,7 @@ from dynamo.wire.control_messages import StampQuestion as StampQuestion
 from dynamo.wire.control_messages import StampRead as StampRead
 from dynamo.wire.control_messages import StampReply as StampReply
 from dynamo.wire.first_release import BucketMake, Coordinate, CoordinateReply
+from dynamo.wire.host_messages import HostAnswer, HostQuestion
 from dynamo.wire.proposal_messages import (
     Accept,
     Accepted,
@@ -410,6 +411,7 @@ AnyOp = (
     | Prepare
     | Accept
     | TakeOver
+    | HostQuestion
 )
 AnyReply = (
     ReadReply
@@ -433,6 +435,7 @@ AnyReply = (
     | Accepted
     | Outbid
     | ProposalsReply
+    | HostAnswer
     | ErrorReply
 )
 

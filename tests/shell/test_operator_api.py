@@ -9,8 +9,9 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from dynamo.api.hosts.background_api import BackgroundApi
+from dynamo.api.hosts.processes import HostProcesses
 from dynamo.api.member_json import member_json
-from dynamo.api.operator_api import OperatorApi
 from dynamo.api.server.errors import PROBLEM_TYPE
 from dynamo.api.server.site import site
 from dynamo.background.runner import Runner, Task
@@ -37,8 +38,7 @@ class Desk:
         self.waiting: Deferred[bool] = Deferred()
         self.runner.add(Task("handoff", self._step, idle_s=1.0, progress=lambda: (self.done, 4)))
         self.runner.add(Task("scrub/2", self._idle, idle_s=1.0))
-        nothing: Any = None
-        face = OperatorApi("demo", nothing, nothing, nothing, lambda: None, self.runner, list)
+        face = BackgroundApi(self.runner, HostProcesses("n1", self.clock))
         self.client = Client(
             site(face.app, reactor=self.clock, wall_clock=lambda: 0.0, body_limit=100)
         )

@@ -11,6 +11,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from dynamo.api.hosts.processes import HostProcesses
 from dynamo.api.operator_api import OperatorApi
 from dynamo.api.ring_api import RingApi, change_json
 from dynamo.api.server.site import site
@@ -460,7 +461,9 @@ def test_the_cluster_status_includes_the_change() -> None:
     view.gossip = SimpleNamespace(packets={}, bytes={}, dropped={}, health_score=0, counters={})
     view.events, view.suspected_members = (), list
     nothing: Any = None
-    face = OperatorApi("demo", view, nothing, nothing, lambda: None, nothing, list)
+    face = OperatorApi(
+        "demo", view, nothing, nothing, lambda: None, HostProcesses("a", Clock()), list
+    )
     client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
     assert client.ask("GET", "/v1/cluster").json()["change"] is None
     face.changing = Changer()
@@ -495,6 +498,7 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         "stage": "coming",
         "joining": ["e", "f"],
         "leaving": ["a"],
+        "regrouping": [],
         "waits_for": ["c is late.", "Partition 3 waits for b."],
         "missing": [],
         "transfers": [

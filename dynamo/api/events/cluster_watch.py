@@ -15,11 +15,14 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.api.member_json import member_json, traffic_json
+from dynamo.api.hosts.host_status import group_by_host
+from dynamo.api.member_json import host_json, traffic_json
 from dynamo.api.problems_api import Problems, problems_json
 from dynamo.cluster.membership import Membership
 from dynamo.core.events.event_log import EventLog
 from dynamo.core.problems.snapshot import Partitions
+from dynamo.core.ring.hosts import host_of
+from dynamo.interfaces import MemberStatus
 from dynamo.wire.node_info import NodeInfo
 
 ROUND_S = 2.0
@@ -40,8 +43,11 @@ class ClusterWatch:
     """Adds the events that members report about themselves to the log."""
 
     clock: Any
-    _members: dict[str, dict[str, Any]] = attrs.field(factory=dict)
-    """The JSON of each member, without the time since the last message from it."""
+    _members: dict[str, MemberStatus] = attrs.field(factory=dict)
+    """The last status of each member, without the time since the last message from it."""
+
+    _hosts: dict[str, dict[str, Any]] = attrs.field(factory=dict)
+    """The JSON of each node."""
 
     _revision: int = -1
     """The revision of `view.peers` up to which the members were compared."""
@@ -58,7 +64,7 @@ class ClusterWatch:
         """Put all changes since the last look into the log."""
         self._look_at_ring()
         if self._look_at_members():
-            self.log.set_state("traffic", "", encode(traffic_json(self._members.values())))
+            self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
         found = problems_json(self.problems(), self.partitions())
         self.log.set_state("problems", "", encode(found))
         self._ask_next()
@@ -73,22 +79,35 @@ class ClusterWatch:
 
     def _look_at_members(self) -> bool:
         """Look at the members with news. Return True if anything has changed."""
-        view, revision, changed = self.view, self.view.peers.revision, False
-        for member in view.members_after(self._revision):
-            seen = member_json(member, view.ring)
-            lasting = {**seen, "last_heard": None}
-            if self._members.get(member.name) != lasting:
-                self._members[member.name], changed = lasting, True
-                self.log.set_state("members", member.name, encode(seen))
+        view, revision = self.view, self.view.peers.revision
+        news = {member.name: member for member in view.members_after(self._revision)}
+        is_ring_new, changed = self._revision < 0, set()
+        for name, member in news.items():
+            lasting = attrs.evolve(member, last_heard=None)
+            if is_ring_new or self._members.get(name) != lasting:
+                self._members[name] = lasting
+                changed.add(host_of(name))
         if revision != self._revision:
             self._revision = revision
             self.hear(view.peers.infos())
-            listed = {known.member.name for known in view.peers.listed(view.layout)}
-            for name in self._members.keys() - listed - {view.name}:
-                del self._members[name]
-                self.log.remove_state("members", name)
-                changed = True
-        return changed
+            changed |= self._forget_unlisted()
+        shown = (news.get(name, m) for name, m in self._members.items() if host_of(name) in changed)
+        for host, processes in group_by_host(shown if changed else ()).items():
+            self._hosts[host] = host_json(processes, view.ring)
+            self.log.set_state("members", host, encode(self._hosts[host]))
+        return bool(changed)
+
+    def _forget_unlisted(self) -> set[str]:
+        """Forget the members that are not listed any more, and return their hosts."""
+        view = self.view
+        listed = {view.name, *(known.member.name for known in view.peers.listed(view.layout))}
+        gone = self._members.keys() - listed
+        for name in gone:
+            del self._members[name]
+        for host in set(map(host_of, gone)) - set(map(host_of, listed)) if gone else ():
+            del self._hosts[host]
+            self.log.remove_state("members", host)
+        return set(map(host_of, gone))
 
     def _ask_next(self) -> None:
         """Ask one member for its numbers. The next look tells what it has answered."""

@@ -25,6 +25,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.events.event_feed import HEADERS, EventFeed
+from dynamo.api.hosts.processes import HostProcesses
 from dynamo.api.parameters import read_count, read_query
 from dynamo.api.server.errors import JSON, Answer
 from dynamo.api.server.request import Request
@@ -43,17 +44,26 @@ class EventsApi:
     refresh: Callable[[], Awaitable[None]]
     """Asks the other members what happened on them."""
 
+    processes: HostProcesses
+
+    def __attrs_post_init__(self) -> None:
+        self.processes.answer("past", self._past)
+
     app = ApiRoutes()
 
     @app.route("/v1/events", methods=["GET"])
     async def events(self, request: Request) -> Any:
         given = read_query(request, PARAMETERS)
         if "past" in given:
-            count = read_count("past", given["past"], KEPT)
-            await self.refresh()
-            latest = self.log.latest_happenings(count)
-            body = b'{"events":[%b]}' % b",".join([event.data for event in latest])
+            count = str(read_count("past", given["past"], KEPT))
+            # A process that was started again has forgotten much.
+            body = await self.processes.ask_eldest("past", count)
             return Answer(200, [(b"Content-Type", JSON)], body)
         if request.method == b"HEAD":
             return Answer(200, HEADERS)
         return await self.feed.serve(request)
+
+    async def _past(self, count: str) -> bytes:
+        await self.refresh()
+        latest = self.log.latest_happenings(int(count))
+        return b'{"events":[%b]}' % b",".join([event.data for event in latest])

@@ -14,6 +14,7 @@ import msgspec
 
 from dynamo.core.phrases import spoken_count, spoken_names, spoken_size, spoken_time
 from dynamo.core.problems.snapshot import Problem
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.swim.member import MemberRecord
 
 OWN_PROBLEMS = frozenset(
@@ -66,6 +67,10 @@ class Happening(msgspec.Struct, frozen=True):
     quiet: bool = False
     """True if only the log needs it."""
 
+    summary: str = ""
+    """The sentence for clients if hosts have several processes, many of which tell of one thing.
+    The log has the text of each."""
+
 
 Tell = Callable[[Happening], object]
 """A function that tells people of a happening."""
@@ -94,25 +99,25 @@ class HappeningReport(msgspec.Struct, frozen=True):
 
 def member_died(member: MemberRecord, cause: str) -> Happening:
     """Tell that a member does not answer any more."""
-    name = member.name
+    name = host_of(member.name)
     return Happening("died", name, f"{name} is away: it does not answer.", cause)
 
 
 def member_stopped(member: MemberRecord, cause: str) -> Happening:
     """Tell that a member said that it stops."""
-    name = member.name
+    name = host_of(member.name)
     return Happening("stopped", name, f"{name} was stopped.", cause)
 
 
 def member_returned(member: MemberRecord, cause: str, away_s: float | None) -> Happening:
     """Tell that a member is back. `away_s` is None if nobody knows how long it was away."""
-    name, after = member.name, "" if away_s is None else f" after {spoken_time(away_s)}"
+    name, after = host_of(member.name), "" if away_s is None else f" after {spoken_time(away_s)}"
     return Happening("returned", name, f"{name} is back{after}.", cause)
 
 
 def member_replaced(member: MemberRecord, cause: str) -> Happening:
     """Tell that another data directory is used under the name of a member."""
-    name = member.name
+    name = host_of(member.name)
     text = f"{name} runs with a new disk. It copies its data from the other nodes."
     return Happening("replaced", name, text, cause)
 
@@ -122,15 +127,15 @@ def member_replaced(member: MemberRecord, cause: str) -> Happening:
 
 @attrs.frozen(kw_only=True)
 class MembersChange:
-    """The names of the members that a change of the ring is about."""
+    """The names of the nodes that a change of the ring is about."""
 
     joined: tuple[str, ...] = ()
     left: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
-    """Members that were away, and did not hand over their data themselves."""
+    """Nodes that were away, and did not hand over their data themselves."""
 
     resized: tuple[str, ...] = ()
-    """Members with another weight or zone."""
+    """Nodes with another weight, zone or number of processes."""
 
 
 _CHANGES = (
@@ -198,26 +203,30 @@ def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Hap
     """Tell that a member got the writes that another node kept for it."""
     writes = "the write" if count == 1 else f"the {spoken_count(count, 'write')}"
     text = f"{target} has received {writes} that {holder} kept for it, in {spoken_time(seconds)}."
-    return Happening("hints_delivered", target, text, own=True)
+    summary = f"{host_of(target)} has received writes that {host_of(holder)} kept for it."
+    if host_of(target) == host_of(holder):
+        return Happening("hints_delivered", host_of(target), text, quiet=True)
+    return Happening("hints_delivered", host_of(target), text, own=True, summary=summary)
 
 
 def copies_repaired(node: str, count: int, seconds: float) -> Happening:
     """Tell that a node has replaced copies that were damaged or missing on its disk."""
     copies = spoken_count(count, "damaged copy", "damaged copies")
     good = "it with a good one" if count == 1 else "them with good ones"
+    node = host_of(node)
     text = f"{node} had {copies} on its disk, and has replaced {good} in {spoken_time(seconds)}."
     return Happening("copies_repaired", node, text, own=True)
 
 
 def bucket_made(bucket: str, node: str) -> Happening:
     """Tell that a client has made a bucket through this node."""
-    return Happening("bucket_made", node, f"The bucket {bucket} was made.", own=True)
+    return Happening("bucket_made", host_of(node), f"The bucket {bucket} was made.", own=True)
 
 
 def bucket_deleted(bucket: str, node: str) -> Happening:
     """Tell that a client has deleted a bucket through this node."""
     text = f"The bucket {bucket} was deleted with all its files."
-    return Happening("bucket_deleted", node, text, own=True)
+    return Happening("bucket_deleted", host_of(node), text, own=True)
 
 
 # Problems.

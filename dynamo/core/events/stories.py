@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from dynamo.core.events import happenings
-from dynamo.core.events.happenings import Happening, MembersChange, Tell
+from dynamo.core.events.event_log import KEPT
+from dynamo.core.events.happenings import Happening, HappeningReport, MembersChange, Tell
 from dynamo.core.layout.layout import Layout
+from dynamo.core.ring.hosts import by_host, host_of, hosts_of
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.swim.effects import MemberChanged
 from dynamo.core.swim.member import Liveness
@@ -14,14 +17,29 @@ from dynamo.core.swim.member import Liveness
 Rings = tuple[Ring, Ring | None]
 """The ring that reads use, and the second one that writes must reach while the ring changes."""
 
+TOGETHER_S = 60.0
+"""Seconds in which the processes of a host tell of one thing."""
+
+_MEASURE = re.compile(r"[\d.,]+ (s|min|hours?|days?|bytes?|[kMGT]B)\b")
+
 
 class MemberStory:
-    """Calls `tell` when members go away and come back."""
+    """Calls `tell` when nodes go away and come back. `me` is this member.
 
-    def __init__(self, tell: Tell) -> None:
+    A node is away when its last process is. A single process that stays away is a problem
+    (`dynamo.core.problems.host_rules`).
+    """
+
+    def __init__(self, tell: Tell, me: str = "") -> None:
         self._tell = tell
+        self._running: dict[str, set[str]] = {host_of(me): {me}}
+        """The processes of each host that are up."""
+
         self._away: dict[str, float] = {}
-        """Time since which each member has been away."""
+        """Time since which each host has been away."""
+
+        self._replaced: dict[str, tuple[float, set[str]]] = {}
+        """Time at which each host last came with a new disk, and its processes that had it."""
 
         self.died: dict[str, float] = {}
         """Time at which this node saw each member die that is away now."""
@@ -38,23 +56,37 @@ class MemberStory:
 
     def _happening(self, change: MemberChanged, now: float) -> Happening | None:
         member, before, cause = change.member, change.before, change.cause
+        host = host_of(member.name)
+        running = self._running.setdefault(host, set())
         if member.is_running:
-            since = self._away.pop(member.name, None)
+            is_first, since = not running - {member.name}, self._away.pop(host, None)
+            running.add(member.name)
             self.died.pop(member.name, None)
-            if change.event == "replaced":
+            if change.event == "replaced" and self._is_disk_news(member.name, now):
                 return happenings.member_replaced(member, cause)
-            if change.event == "returned":
+            if change.event == "returned" and is_first:
                 away_s = None if since is None else now - since
                 return happenings.member_returned(member, cause, away_s)
             return None
-        self._away.setdefault(member.name, now)
+        running.discard(member.name)
+        if not running:
+            self._away.setdefault(host, now)
         # If it has left the ring, `RingStory` tells that.
         if before is None or not before.is_running or member.has_left:
             return None
         if member.liveness is Liveness.LEFT:
-            return happenings.member_stopped(member, cause)
+            return None if running else happenings.member_stopped(member, cause)
         self.died[member.name] = now
-        return happenings.member_died(member, cause)
+        return None if running else happenings.member_died(member, cause)
+
+    def _is_disk_news(self, name: str, now: float) -> bool:
+        """Return False if another process of the same host has just come with the new disk."""
+        at, names = self._replaced.get(host_of(name), (now, {name}))
+        if name in names or now - at > TOGETHER_S:
+            self._replaced[host_of(name)] = now, {name}
+            return True
+        names.add(name)
+        return False
 
 
 class RingStory:
@@ -81,7 +113,7 @@ class RingStory:
         """Their size in bytes, 0 if it was not known when the change began."""
 
         self._dead: frozenset[str] = frozenset()
-        """The members that were away when the present change began."""
+        """The nodes that were away when the present change began."""
 
     def follow(
         self, layout: Layout, now: float, rings: Rings, copy_bytes: float, dead: Iterable[str]
@@ -89,7 +121,7 @@ class RingStory:
         """Tell what a new layout means. Do nothing if the layout is the same as before.
 
         `rings` are those of the layout. `copy_bytes` is the average size of a copy of a partition.
-        `dead` has the members that are away.
+        `dead` has the nodes that are away.
         """
         old, self.layout = self.layout, layout
         if layout == old:
@@ -97,7 +129,7 @@ class RingStory:
         if layout.birth != old.birth:
             self._settled = layout.members
             if layout.version == 1:
-                self._tell(happenings.cluster_founded(layout.names()))
+                self._tell(happenings.cluster_founded(hosts_of(layout.names())))
         if layout.stage != "going" and layout.members != self._settled:
             # This also ends a change whose last steps this node has missed.
             change, size = self._change(layout.members), self._size or self._moved * copy_bytes
@@ -110,12 +142,12 @@ class RingStory:
             self._size = self._moved * copy_bytes
             self._tell(happenings.ring_changing(self._change(layout.second_members), self._size))
         elif layout.stage == "steady" and self._began is not None:
-            self._tell(happenings.ring_change_cancelled(layout.names()[0]))
+            self._tell(happenings.ring_change_cancelled(host_of(layout.names()[0])))
             self._began, self._moved, self._size = None, 0, 0.0
 
     def _change(self, members: Iterable[RingMember]) -> MembersChange:
         """Return how these members differ from those of the last complete ring."""
-        old, new = ({m.name: m for m in ring} for ring in (self._settled, members))
+        old, new = _by_host(self._settled), _by_host(members)
         gone = sorted(old.keys() - new.keys())
         return MembersChange(
             joined=tuple(sorted(new.keys() - old.keys())),
@@ -123,6 +155,33 @@ class RingStory:
             removed=tuple(name for name in gone if name in self._dead),
             resized=tuple(sorted(n for n in new.keys() & old.keys() if new[n] != old[n])),
         )
+
+
+class Repeats:
+    """Recognizes a happening that another process of the same host has just reported."""
+
+    def __init__(self) -> None:
+        self._told: dict[tuple[str, str], tuple[float, set[str]]] = {}
+        """By host and gist, the time of the first report, and the processes that made one."""
+
+    def is_repeat(self, reporter: str, report: HappeningReport) -> bool:
+        """Note a report of a member. Return True if people know of it already."""
+        if len(self._told) > KEPT:
+            del self._told[next(iter(self._told))]
+        key = host_of(reporter), _MEASURE.sub("", report.text)
+        at, reporters = self._told.get(key, (report.at, {reporter}))
+        # A bucket may be made again through another process, and that is news.
+        is_news = reporter in reporters or report.kind.startswith("bucket_")
+        if is_news or abs(report.at - at) > TOGETHER_S:
+            self._told[key] = report.at, {reporter}
+            return False
+        reporters.add(reporter)
+        return True
+
+
+def _by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
+    named = {member.name: member for member in members}
+    return {host: [named[name] for name in names] for host, names in by_host(named).items()}
 
 
 def _moved_copies(old: Ring, new: Ring | None) -> int:

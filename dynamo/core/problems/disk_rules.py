@@ -86,7 +86,7 @@ def _early_warning(disk: DiskState, me: str) -> str:
 
 
 def _damages(seen: Snapshot) -> Iterator[Problem]:
-    disk, me = seen.disk, seen.name
+    disk, me, part = seen.disk, seen.name, seen.part
     if disk.restored:
         yield Problem(
             "folders_missing",
@@ -101,7 +101,7 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
             "files_lost",
             "bad",
             me,
-            f"{spoken_count(disk.lost, 'file')} on {me} {'is' if disk.lost == 1 else 'are'} "
+            f"{spoken_count(disk.lost, 'file')} on {part} {'is' if disk.lost == 1 else 'are'} "
             "damaged, and no other node has a good copy.",
             f"{'It' if disk.lost == 1 else 'They'} cannot be read any more.",
             (
@@ -112,7 +112,7 @@ def _damages(seen: Snapshot) -> Iterator[Problem]:
         )
     if disk.damaged:
         says = (
-            f"{spoken_count(disk.damaged, 'copy', 'copies')} on the disk of {me} "
+            f"{spoken_count(disk.damaged, 'copy', 'copies')} on the disk of {part} "
             f"{'is' if disk.damaged == 1 else 'are'} damaged."
         )
         again = Remedy("Replace the disk if this happens again.")
@@ -137,7 +137,7 @@ def _set_aside(seen: Snapshot) -> Iterator[Problem]:
         ]
         if worst.is_loss:
             remedies.insert(0, Remedy("Store lost files again from a backup."))
-        says = f"The store of {me} was damaged, and {me} has rebuilt it."
+        says = f"The store of {seen.part} was damaged, and {me} has rebuilt it."
         severity: Severity = "warn" if worst.is_loss else "note"
         yield Problem("store_rebuilt", severity, me, says, worst.report, tuple(remedies))
     if aside.unclaimed:

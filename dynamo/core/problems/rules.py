@@ -11,9 +11,11 @@ from shlex import quote
 
 from dynamo.core.phrases import spoken_count, spoken_names
 from dynamo.core.problems.disk_rules import disk_problems
+from dynamo.core.problems.host_rules import look_at_log, process_problems, with_hosts
 from dynamo.core.problems.member_rules import member_problems, tcp_problems
 from dynamo.core.problems.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
 from dynamo.core.quorum import majority
+from dynamo.core.ring.hosts import by_host
 
 GONE_FOR_GOOD_S = 3600.0
 """If a member is down for more seconds than this, it probably needs help to come back."""
@@ -42,13 +44,19 @@ _CHECK_SEEDS = Remedy(
 
 def find_problems(seen: Snapshot) -> list[Problem]:
     """Return all problems, the worst first."""
+    of_processes, seen = list(process_problems(seen)), with_hosts(seen)
     # A closed port comes before what follows from it.
     found = [*disk_problems(seen), *tcp_problems(seen), *serving_problems(seen)]
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
-    found += [*member_problems(seen), *_clock_problems(seen)]
+    found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
     found += [*_waiting_problems(seen), *_exposure_problems(seen)]
-    return sorted(found, key=lambda problem: (_RANKS[problem.severity], not problem.stops))
+    return sorted(found, key=urgency)
+
+
+def urgency(problem: Problem) -> tuple[int, bool]:
+    """Return the key that sorts the worst problems first."""
+    return _RANKS[problem.severity], not problem.stops
 
 
 def serving_problems(seen: Snapshot) -> Iterator[Problem]:
@@ -107,7 +115,8 @@ def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
             "missing nodes exist.",
             remedies,
         )
-    if partitions.short:
+    # If only processes are missing, `process_away` says what that means.
+    if partitions.short and (seen.silent or not seen.silent_processes):
         yield Problem(
             "copies_missing",
             "warn",
@@ -126,7 +135,9 @@ def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
     start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
     ports = spoken_names(blocked.values())
     opening = Remedy(f"Let the firewalls pass TCP from {seen.name} to {ports}.")
-    return (start,) * bool(down) + (opening,) * bool(blocked)
+    lacking = by_host(seen.silent_processes)
+    ways = ((start, down), (opening, blocked), (look_at_log(lacking), lacking))
+    return tuple(remedy for remedy, nodes in ways if nodes)
 
 
 def _share(count: int, partitions: Partitions) -> str:

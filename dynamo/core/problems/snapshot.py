@@ -118,6 +118,11 @@ class Neighbour:
     is_removed: bool = False
     """True if an operator has begun to remove it."""
 
+    @property
+    def is_running(self) -> bool:
+        """True if it is believed to be up."""
+        return not self.away_s and self.liveness in ("alive", "suspect")
+
 
 @attrs.frozen(kw_only=True)
 class DiskState:
@@ -165,9 +170,12 @@ class DiskState:
 
 @attrs.frozen(kw_only=True)
 class Snapshot:
-    """The state of a node and its neighbours at one moment."""
+    """The state of a node and its neighbours at one moment. A node is a host."""
 
     name: str
+    process: int = 0
+    """The number of the process that looks, from 1 on. 0 if the node has no other one."""
+
     api: str = ""
     """Address for clients."""
 
@@ -189,13 +197,16 @@ class Snapshot:
     """Number of replicas that must answer by default."""
 
     members: int = 1
-    """Number of members of the ring."""
+    """Number of nodes in the ring."""
 
     alive: int = 1
     """Number of nodes that are up."""
 
     silent: tuple[str, ...] = ()
-    """Members of the ring that are not healthy now."""
+    """Nodes of the ring of which no process is healthy now."""
+
+    silent_processes: tuple[str, ...] = ()
+    """Processes of the other nodes of the ring, and of this one, that are not healthy now."""
 
     partitions: Partitions = attrs.field(factory=Partitions)
     neighbours: tuple[Neighbour, ...] = ()
@@ -248,6 +259,11 @@ class Snapshot:
 
     log_fault: str = ""
     """The reason why the log cannot be written, or "" if it can."""
+
+    @property
+    def part(self) -> str:
+        """The node's name, with the process that looks if it has several."""
+        return f"{self.name} (process {self.process})" if self.process else self.name
 
     @property
     def node(self) -> str:

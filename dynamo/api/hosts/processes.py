@@ -1,0 +1,77 @@
+"""Questions and orders to all processes of this host.
+
+A request of an operator lands on any process of the host. That process asks the others over their
+cluster ports, and puts the answers together. No question is sent unless somebody looks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.asking.poll import Poll
+from dynamo.core.ring.hosts import index_of
+from dynamo.errors import BadRequest
+from dynamo.interfaces import Replica
+from dynamo.wire.host_messages import HostAnswer, HostQuestion
+from dynamo.wire.peer_messages import PeerReply, PeerRequest
+
+PATIENCE_S = 1.5
+"""Seconds for which a process waits for the others of its host."""
+
+Answerer = Callable[[str], Awaitable[bytes]]
+"""Returns this process's answer for the argument of a question."""
+
+
+@attrs.define(eq=False)
+class HostProcesses:
+    """The processes of this host, by their names as members. `clock` is the reactor."""
+
+    me: str
+    clock: Any
+    others: Callable[[], Sequence[Replica]] = tuple
+    """Returns the other processes that are up."""
+
+    started: Callable[[str], float] = lambda name: 0.0
+    """Returns the time at which a process started."""
+
+    _topics: dict[str, Answerer] = attrs.field(factory=dict)
+
+    def answer(self, topic: str, answerer: Answerer) -> None:
+        """Let `answerer` answer all questions about a topic."""
+        self._topics[topic] = answerer
+
+    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
+        """Return the function that answers the other processes."""
+        return {HostQuestion: lambda question: Deferred.fromCoroutine(self._reply(question))}
+
+    async def _reply(self, question: HostQuestion) -> PeerReply:
+        if question.topic not in self._topics:
+            raise BadRequest("bad_topic", f"{self.me} knows nothing of {question.topic!r}.")
+        return HostAnswer(await self._topics[question.topic](question.argument))
+
+    async def ask_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
+        """Return the answers of this process and of the others, in the order of the processes."""
+        answers = {self.me: await self._topics[topic](argument)}
+        answers |= await self.ask(self.others(), topic, argument)
+        return {name: answers[name] for name in sorted(answers, key=index_of)}
+
+    async def ask_eldest(self, topic: str, argument: str = "") -> bytes:
+        """Return the answer of the process that has run longest, or else that of this one."""
+        others = {other.name: other for other in self.others()}
+        eldest = min((self.me, *others), key=lambda name: (self.started(name), index_of(name)))
+        answers = await self.ask([others[eldest]] if eldest in others else (), topic, argument)
+        return answers.get(eldest) or await self._topics[topic](argument)
+
+    async def ask(
+        self, others: Sequence[Replica], topic: str, argument: str = ""
+    ) -> dict[str, bytes]:
+        """Return the answers of other processes. One that gives none in time is left out."""
+        poll = Poll[str, PeerReply](self.clock)
+        for other in others:
+            poll.ask(other.name, other.call(HostQuestion(topic, argument)))
+        await poll.wait(PATIENCE_S)
+        return {name: a.body for name, a in poll.answers.items() if isinstance(a, HostAnswer)}
