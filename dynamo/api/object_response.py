@@ -24,6 +24,7 @@ from dynamo.api.server.request import Request
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ReadResult
 from dynamo.coordinator.secrets.encryption import KEY_META
+from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import Version
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
@@ -217,10 +218,18 @@ def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
 def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:
     """Return the headers that name the replicas that answered, and the context for a write."""
     return [
-        (b"X-Dynamo-Coordinator", header_value(found.coordinator)),
-        (b"X-Dynamo-Replicas", header_value(", ".join(found.replicas))),
+        *node_headers(found.coordinator, found.replicas),
         (b"X-Dynamo-Context", context_token(coordinator, found).encode()),
     ]
+
+
+@lru_cache(maxsize=1024)
+def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the headers that name the nodes of a coordinator and of the replicas."""
+    return (
+        (b"X-Dynamo-Coordinator", header_value(host_of(coordinator))),
+        (b"X-Dynamo-Replicas", header_value(", ".join(hosts_of(replicas)))),
+    )
 
 
 def context_token(coordinator: Coordinator, found: ReadResult) -> str:

@@ -144,7 +144,7 @@ class Membership:
         self.second_ring: Ring | None = self.layouts.second_ring
         self._actors = ActorAllocator(node_state, about_me, clock, self._actor_chosen, rng)
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
-        self.story = MemberStory(tell)
+        self.story = MemberStory(tell, me.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
         self.tcp_fallback = TcpFallback(
             remote=remote, timeout=timeout, cluster=me.cluster_name, dropped=self.gossip.dropped

@@ -14,11 +14,13 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
+from dynamo.api.hosts.host_status import host_statuses
 from dynamo.api.object_response import timestamp
 from dynamo.cluster.membership import Membership
 from dynamo.core.events.event_log import EventLog
 from dynamo.core.events.happenings import Happening, HappeningReport
-from dynamo.core.events.stories import RingStory
+from dynamo.core.events.stories import TOGETHER_S, Repeats, RingStory
+from dynamo.core.ring.hosts import index_of
 from dynamo.log import make_logger
 from dynamo.wire.node_info import NodeInfo
 
@@ -45,6 +47,11 @@ class Journal:
         self._reported = 0
         self._heard: dict[str, tuple[str, int]] = {}
         """By member, the run of its process and the number of its last report that was heard."""
+        self._repeats = Repeats()
+        self.me = ""
+        """The name of this member."""
+        self.has_processes = False
+        """True if a host of the cluster has several processes."""
 
     def tell(self, happening: Happening) -> None:
         """Tell people that something happened."""
@@ -52,13 +59,15 @@ class Journal:
         _LEVELS[happening.level]("{text}{cause}", text=happening.text, cause=cause)
         if happening.quiet:
             return
+        now, summary = self._wall_clock(), happening.summary if self.has_processes else ""
+        if any(told.text == summary and now - told.at < TOGETHER_S for told in self._reports):
+            return
         self._reported += happening.own
-        report = HappeningReport(
-            self._reported, self._wall_clock(), happening.kind, happening.node, happening.text
-        )
+        text = summary or happening.text
+        report = HappeningReport(self._reported, now, happening.kind, happening.node, text)
         if happening.own:
             self._reports.append(report)
-        self._add(report)
+        self._add(self.me, report)
 
     def reports(self) -> tuple[HappeningReport, ...]:
         """Return what the other nodes cannot know by themselves."""
@@ -71,11 +80,13 @@ class Journal:
             boot, number = self._heard.get(info.name, ("", 0))
             for report in info.happened:
                 if boot != info.boot or report.number > number:
-                    self._add(report)
+                    self._add(info.name, report)
             if info.happened:
                 self._heard[info.name] = (info.boot, info.happened[-1].number)
 
-    def _add(self, report: HappeningReport) -> None:
+    def _add(self, reporter: str, report: HappeningReport) -> None:
+        if self._repeats.is_repeat(reporter, report):
+            return
         told = {
             "at": timestamp(int(report.at * 1000)),
             "node": report.node,
@@ -94,14 +105,21 @@ def follow_ring(
     """
     story = RingStory(journal.tell, view.layout)
 
+    journal.me, journal.has_processes = view.name, _has_processes(view)
+
     def changed() -> None:
         if view.layout is story.layout:
             return
+        journal.has_processes = _has_processes(view)
         ring, me = view.ring, view.name
         owned = ring.partitions_owned(me) if ring.has_member(me) else 0
-        dead = [m.name for m in view.members() if m.liveness in ("dead", "left")]
+        dead = [m.name for m in host_statuses(view.members()) if m.liveness in ("dead", "left")]
         story.follow(
             view.layout, seconds(), (ring, view.second_ring), size() / owned if owned else 0.0, dead
         )
 
     view.watch_ring(changed)
+
+
+def _has_processes(view: Membership) -> bool:
+    return any(map(index_of, view.layout.names()))

@@ -62,7 +62,7 @@ from dynamo.node.identity import NodeIdentity
 from dynamo.node.journal import Journal, follow_ring
 from dynamo.node.parts import NodeParts
 from dynamo.node.room import RoomWatch
-from dynamo.node.self_check import SelfCheck
+from dynamo.node.self_check import SelfCheck, build_processes
 from dynamo.node.shared_limits import OPEN_FILES, SharedLimits
 from dynamo.node.upkeep import build_upkeep
 from dynamo.node.wiring import (
@@ -498,6 +498,7 @@ class Node(Service):
             self.asks_for_keys,
             self._ending_certificates(),
             RoomWatch(self.room_store, self.coordinator.totals, self.buckets, self.node_state),
+            build_processes(self._parts, self.identity),
         )
         layouts = self.view.layouts
         peer = PeerApi(

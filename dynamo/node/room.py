@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from dynamo.api.metrics import Gauge
 from dynamo.api.object_response import timestamp
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
+from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.core.room import DAY_S, MemberDisk, find_capacity
 from dynamo.errors import DynamoError
 from dynamo.log import make_logger
@@ -93,7 +94,7 @@ class RoomWatch:
             "fits": capacity and capacity.fits,
             "copies": self._copies(),
             "disks": capacity and {"size": capacity.size, "free": capacity.free},
-            "not_counted": [m.name for m in view.ring.members if m.name not in told],
+            "not_counted": [host for host in self._hosts() if host not in told],
             "growth": growth and {"bytes": growth[0], "days": round(growth[1] / DAY_S, 3)},
             "full_in_seconds": capacity and capacity.full_in_s,
             "full_first": capacity and capacity.full_first,
@@ -109,7 +110,10 @@ class RoomWatch:
         }
 
     def _copies(self) -> int:
-        return min(self.totals.defaults.n, len(self.totals.view.ring.members))
+        return min(self.totals.defaults.n, len(self._hosts()))
+
+    def _hosts(self) -> list[str]:
+        return hosts_of(member.name for member in self.totals.view.ring.members)
 
     def _disks(self) -> Iterator[MemberDisk]:
         """Yield the disks of the members of the ring that tell of theirs."""
@@ -121,7 +125,7 @@ class RoomWatch:
         for member in view.members():
             if member.disk is not None and member.name in owned:
                 yield MemberDisk(
-                    node=member.name,
+                    node=host_of(member.name),
                     id=member.disk.id,
                     size=member.disk.size,
                     free=usable_bytes(member.disk),

@@ -9,12 +9,17 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
+from math import inf
 from typing import Any
 
 import attrs
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from dynamo import __version__, long_turns
+from dynamo.api.hosts.background_api import adopt_pauses
+from dynamo.api.hosts.host_problems import HostProblems
+from dynamo.api.hosts.processes import HostProcesses
 from dynamo.api.metrics import Gauge
 from dynamo.api.node_metrics import look_at_members, transfer_gauges
 from dynamo.cluster.membership import Membership
@@ -33,13 +38,15 @@ from dynamo.core.problems.snapshot import (
     Problem,
     Snapshot,
 )
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.room import DAY_S, seconds_until_full
 from dynamo.core.swim.member import Liveness
-from dynamo.interfaces import RingChangeStatus
-from dynamo.log import write_error
+from dynamo.interfaces import Replica, RingChangeStatus
+from dynamo.log import make_logger, write_error
 from dynamo.node.background_tasks import BackgroundTasks
 from dynamo.node.certificates import FileCertificate, IssuedCertificate
 from dynamo.node.identity import NodeIdentity
+from dynamo.node.parts import NodeParts
 from dynamo.node.room import RoomWatch
 from dynamo.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.storage.state.room_store import usable_bytes
@@ -59,6 +66,8 @@ UNREACHED_S = 2.5
 
 UDP_BLOCKED_S = 10.0
 """Seconds for which a member must have answered over TCP alone before that is reported."""
+
+log = make_logger()
 
 
 @attrs.define(eq=False)
@@ -81,6 +90,10 @@ class SelfCheck:
     """The certificates that this node shows and that end one day."""
 
     room: RoomWatch
+    processes: HostProcesses
+
+    of_host: HostProblems = attrs.field(init=False)
+    """The problems of all processes of this host."""
 
     _since: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
     """Times when each problem was first seen, by the wall clock and by the monotonic clock."""
@@ -99,6 +112,10 @@ class SelfCheck:
     """Time when the disk check began that has not ended yet."""
 
     _timer: IDelayedCall | None = None
+    _has_adopted_pauses: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        self.of_host = HostProblems(self.processes, self.problems)
 
     def start(self) -> None:
         """Begin to check regularly."""
@@ -160,6 +177,7 @@ class SelfCheck:
         copy_counts = self.view.copy_counts()
         return attrs.evolve(
             look_at_members(self.view, self.defaults),
+            process=config.node.process + 1 if config.node.processes > 1 else 0,
             api=str(self.identity.config.advertise.api),
             has_tls="clients" in self.certificates,
             neighbours=tuple(self._neighbours()),
@@ -190,6 +208,7 @@ class SelfCheck:
         self._timer = self.clock.callLater(LOOK_S, self._look)
         self.identity.traffic()  # It needs regular readings.
         self.room.look()
+        self._adopt_pauses()
         self.view.gossip.count_lost_datagrams()
         if self._asked_disk is None:
             self._asked_disk = self.clock.seconds()
@@ -204,20 +223,27 @@ class SelfCheck:
             for key, problem in problems.items()
             if problem.severity == "bad" or self._since[key][1] <= lasting or key in self._told
         }
-        codes = {code for code, _ in found}
+        codes, me = {code for code, _ in found}, host_of(self.view.name)
         told = {
             key: (problem, self._told[key][1] if key in self._told else self._since[key][1])
             for key, problem in found.items()
         }
         for key, problem in found.items():
             if key not in self._told:
-                self.tell(problem_began(problem, self.view.name))
+                self.tell(problem_began(problem, me))
         for key, (problem, since) in self._told.items():
             if key not in found and codes & WORSE_FORMS.get(problem.code, frozenset()):
                 told[key] = problem, since  # It is not over, but has become worse.
             elif key not in found:
-                self.tell(problem_ended(problem, self.view.name, self.clock.seconds() - since))
+                self.tell(problem_ended(problem, me, self.clock.seconds() - since))
         self._told = told
+
+    def _adopt_pauses(self) -> None:
+        if self.view.joined and not self._has_adopted_pauses:
+            self._has_adopted_pauses = True
+            Deferred.fromCoroutine(adopt_pauses(self.background.runner, self.processes)).addErrback(
+                lambda failure: log.failure("The pauses of this node were not read", failure)
+            )
 
     def _disk_answered(self, _: None) -> None:
         self._asked_disk = None
@@ -225,10 +251,10 @@ class SelfCheck:
     def _disk_state(self) -> DiskState:
         health, corruption_repair = self.disk.health, self.background.upkeep.corruption_repair
         waited = 0.0 if self._asked_disk is None else self.clock.seconds() - self._asked_disk
-        space, pace = health.space, self.room.store.pace
+        space, pace, node = health.space, self.room.store.pace, self.identity.config.node
         free = usable_bytes(space) if space else 0
         return DiskState(
-            where=str(self.identity.config.node.data_dir),
+            where=str(node.data_dir),
             faults=health.failing,
             silent_s=waited if waited >= HANGS_S else 0.0,
             full=health.full,
@@ -236,7 +262,7 @@ class SelfCheck:
             pace_known_s=pace.known_s if pace else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,
             free=free,
-            stored=self.identity.records.totals()[1] if space else 0,
+            stored=self.identity.records.totals()[1] * node.processes if space else 0,
             restored=health.restored,
             damaged=corruption_repair.progress()[1],
             lost=corruption_repair.unrecoverable_count,
@@ -344,6 +370,23 @@ class SelfCheck:
             return ""
         now = self.clock.seconds()
         return why if now - self._waits.setdefault(what, now) >= seconds else ""
+
+
+def build_processes(parts: NodeParts, identity: NodeIdentity) -> HostProcesses:
+    """Return the way to ask the processes of this host. Let the others ask this one."""
+    view, host = parts.view, host_of(parts.view.name)
+
+    def others() -> list[Replica]:
+        known = view.peers.by_name.items()
+        return [k.replica for name, k in known if host_of(name) == host and k.standing.is_asked]
+
+    def started(name: str) -> float:
+        info = identity.info(name) if name == view.name else view.peers.by_name[name].info
+        return inf if info is None else info.started
+
+    processes = HostProcesses(view.name, parts.reactor, others, started)
+    parts.local.handlers.update(processes.handlers())
+    return processes
 
 
 def underway(mine: TransferReport, hellos: Iterable[NodeInfo]) -> RingChangeStatus:

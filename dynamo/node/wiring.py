@@ -25,6 +25,8 @@ from dynamo.api.events.cluster_watch import ClusterWatch
 from dynamo.api.events.event_feed import EventFeed
 from dynamo.api.events.events_api import EventsApi
 from dynamo.api.forms_api import FormsApi
+from dynamo.api.hosts.background_api import BackgroundApi
+from dynamo.api.hosts.host_status import host_statuses
 from dynamo.api.metrics import Metrics
 from dynamo.api.node_metrics import status
 from dynamo.api.objects_api import ObjectsApi
@@ -52,6 +54,7 @@ from dynamo.coordinator.secrets.sealing_key import SealingKeys
 from dynamo.coordinator.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.access.bucket_limits import BucketLimits
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.hybrid_clock import HybridClock
 from dynamo.interfaces import RingChangeControl
 from dynamo.log import LogFile
@@ -254,7 +257,7 @@ def build_apis(
         coordinator=coordinator,
         metrics=metrics,
         why_not_ready=self_check.why_not_ready,
-        runner=background.runner,
+        processes=self_check.processes,
         repair=background.anti_entropy.iter_reports,
         changing=changing,
         underway=self_check.underway,
@@ -274,20 +277,27 @@ def build_apis(
         operating.app,
         keys_api.app,
         AccessApi(keys_api.describe, s3, config.cluster.name, partial(_addresses, view)).app,
-        ProblemsApi(self_check.problems, self_check.partitions).app,
-        ConsoleApi(view.name, config.cluster.name).app,
+        ConsoleApi(host_of(view.name), config.cluster.name).app,
         RingApi(
             view, changing, self_check.underway, aside, config.replication.n, view.copy_counts
         ).app,
-        EventsApi(journal.events, feed, partial(_hear_all, view, journal)).app,
-        RingOverviewApi(view, self_check.clock).app,
+        *_state_apis(self_check, journal, feed),
     )
 
 
+def _state_apis(self_check: SelfCheck, journal: Journal, feed: EventFeed) -> Iterator[Klein]:
+    """Yield the web applications for problems, background tasks, events and the ring."""
+    view, problems, processes = self_check.view, self_check.of_host, self_check.processes
+    yield ProblemsApi(problems.latest, self_check.partitions, problems.refresh).app
+    yield BackgroundApi(self_check.background.runner, processes).app
+    yield EventsApi(journal.events, feed, partial(_hear_all, view, journal), processes).app
+    yield RingOverviewApi(view, self_check.clock).app
+
+
 def _addresses(view: Membership) -> Iterator[str]:
-    """Yield the addresses for clients of the members that are up, this node first."""
-    members = sorted(view.members(), key=lambda member: member.name != view.name)
-    return (member.api for member in members if member.liveness == "alive")
+    """Yield the addresses for clients of the nodes that are up, this node first."""
+    nodes = sorted(host_statuses(view.members()), key=lambda node: node.name != host_of(view.name))
+    return (node.api for node in nodes if node.liveness == "alive")
 
 
 async def _hear_all(view: Membership, journal: Journal) -> None:
@@ -299,8 +309,8 @@ async def _hear_all(view: Membership, journal: Journal) -> None:
 def build_feed(journal: Journal, self_check: SelfCheck) -> EventFeed:
     """Return the streams of events to clients."""
     identity, view, clock = self_check.identity, self_check.view, self_check.clock
-    events, hear = journal.events, journal.hear
-    watch = ClusterWatch(events, view, self_check.problems, self_check.partitions, hear, clock)
+    events, hear, problems = journal.events, journal.hear, self_check.of_host.latest
+    watch = ClusterWatch(events, view, problems, self_check.partitions, hear, clock)
     cluster = identity.config.cluster.name
-    greeting = {"node": view.name, "version": __version__, "cluster": cluster}
+    greeting = {"node": host_of(view.name), "version": __version__, "cluster": cluster}
     return EventFeed(events, watch.look, clock, identity.boot, greeting)

@@ -34,3 +34,8 @@ def by_host(members: Iterable[str]) -> dict[str, tuple[str, ...]]:
     for member in members:
         found.setdefault(host_of(member), []).append(member)
     return {host: tuple(sorted(found[host], key=index_of)) for host in sorted(found)}
+
+
+def hosts_of(members: Iterable[str]) -> list[str]:
+    """Return the hosts of members in the same order, each of them once."""
+    return list(dict.fromkeys(map(host_of, members)))
