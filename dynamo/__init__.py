@@ -39,6 +39,7 @@ The packages, from the lowest layer to the highest:
 - `api`: HTTP for clients, operators and peers. It also serves the web pages in `console`.
 - `config`: the configuration file.
 - `node`: builds a node from all these parts. Clock, random numbers and network enter here.
+- `process` and `host`: the process that runs a node, and the supervisor of several on one machine.
 - `sim` and `demo`: a simulator that tests whole clusters, and a cluster to try out.
 - `cli`: the command `dynamo`, which talks to nodes over HTTP.
 

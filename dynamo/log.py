@@ -16,6 +16,7 @@ line that can be written says how many are missing. `write_error()` returns the 
 from __future__ import annotations
 
 import errno
+import fcntl
 import io
 import json
 import math
@@ -49,7 +50,7 @@ ROTATE_BYTES = 10_000_000
 ROTATED_FILES_MAX = 9
 """Old log files that are kept."""
 
-_fault = ""
+_fault = _relay_fault = ""
 _is_private = False
 
 
@@ -63,7 +64,13 @@ def is_private() -> bool:
 
 def write_error() -> str:
     """Return why the last line could not be written, or "" if it was written."""
-    return _fault
+    return _fault or _relay_fault
+
+
+def note_relay_error(why: str) -> None:
+    """Note why the process that gets this log cannot write it, or "" if it can."""
+    global _relay_fault
+    _relay_fault = why
 
 
 class LogOutput(io.TextIOBase):
@@ -116,6 +123,17 @@ class LogOutput(io.TextIOBase):
             left = left[os.write(self._handle, left) :]
 
 
+class LogPipe(LogOutput):
+    """A log output to another process, whose own log may be private."""
+
+    def __init__(self, handle: int, *, is_private: bool) -> None:
+        super().__init__(handle)
+        self._is_private = is_private
+
+    def is_private(self) -> bool:
+        return self._is_private
+
+
 class LogFile(LogOutput):
     """A log file at `path`, which is rotated when it reaches `ROTATE_BYTES`.
 
@@ -139,6 +157,13 @@ class LogFile(LogOutput):
         """Begin a new file and keep the old one as `path.1`. If the file was moved already, only
         begin a new one."""
         with self._lock:
+            # The processes of a host share the audit log. Closing the file ends this lock.
+            try:
+                fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return  # Another process rotates the file just now.
+            except OSError:
+                pass  # This file system has no locks.
             if self._is_ours() and os.fstat(self._handle).st_size:
                 for number in range(ROTATED_FILES_MAX - 1, 0, -1):
                     if os.path.exists(f"{self.path}.{number}"):

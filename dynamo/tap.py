@@ -1,7 +1,7 @@
 """The `twistd dynamo` command: it turns the command line into a service that twistd runs.
 
-A node does not choose its reactor, its clocks and its random numbers. This module passes the real
-ones to it. Tests and the simulator pass others.
+The service has the node itself, or the supervisor of its processes if there are several
+(`dynamo.host`).
 
 If the configuration is wrong, the command prints one line on stderr and ends with status 1. This
 happens before twistd becomes a daemon or opens the log.
@@ -9,21 +9,18 @@ happens before twistd becomes a daemon or opens the log.
 
 from __future__ import annotations
 
-import gc
 import os
-import random
 import socket
 import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.threads import deferToThreadPool
-from twisted.logger import ILogObserver
+from twisted.logger import ILogObserver, globalLogPublisher
 from twisted.python import usage
 from twisted.python.components import Componentized
 
@@ -31,24 +28,23 @@ from dynamo import log
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
 from dynamo.config.environment import locate
+from dynamo.config.first_start import prepare
 from dynamo.config.machine_check import check_twistd_paths, check_usable
+from dynamo.core.problems.snapshot import Problem
 from dynamo.errors import DynamoError
+from dynamo.host.directories import find_used
 from dynamo.long_turns import TurnWatch
-from dynamo.signals import heed_signals
-from dynamo.storage.disk.worker_threads import Run
-
-if TYPE_CHECKING:
-    from dynamo.node.restart import Restarter
-    from dynamo.node.service_manager import ServiceManager
-
-NODE_CLOCK: Callable[[], float] = (
-    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic
+from dynamo.process.real_node import (
+    NODE_CLOCK,
+    collect_rarely,
+    freeze_objects,
+    make_real_node,
+    run_aside,
+    use_monotonic_time,
 )
-"""The clock of a node, which nobody can set. On Linux it goes on while the machine sleeps, so the
-node notices afterwards that it was away. `time.monotonic` stands still meanwhile."""
-
-RESTART_S = 2.0
-"""Seconds that a node with a damaged store has to stop in order, before it starts again."""
+from dynamo.process.restart import RESTART_S, Restarter, twistd_command
+from dynamo.process.service_manager import ServiceManager
+from dynamo.signals import heed_signals
 
 TWISTD_PIDFILE = "twistd.pid"
 """The default name of twistd's pid file. Nodes that run in the same folder would share it."""
@@ -98,7 +94,7 @@ class NodeService(MultiService):
         node: IService,
         observer: ILogObserver | None,
         heed: Callable[[], None],
-        twistd: Mapping[str, Any],
+        twistd: dict[str, Any],
         turns: TurnWatch,
         manager: ServiceManager,
         restarter: Restarter,
@@ -130,10 +126,7 @@ class NodeService(MultiService):
             # The node has logged the reason. With a text, the exception would log it once more.
             raise SystemExit(1) from None
         self._manager.start()
-        # The objects that exist now live as long as the process, so the garbage collector need not
-        # look at them again.
-        gc.collect()
-        gc.freeze()
+        freeze_objects()
 
     def stopService(self) -> Any:
         self._restarter.is_wanted = False
@@ -146,8 +139,8 @@ class NodeService(MultiService):
         again = partial(self._restarter.restart, f"The store is damaged: {why}.")
         self._stop_and(again, clock, RESTART_S)
 
-    def heed_requests(self, reactor: Any, config: Config) -> None:
-        """Start the node again when `dynamo expand` asks for it."""
+    def heed_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
+        """Start the node again when `dynamo expand` asks. It has `stop_s` seconds to stop."""
         take = partial(restart_request.take_restart_request, config.node.data_dir)
 
         def again() -> None:
@@ -155,12 +148,12 @@ class NodeService(MultiService):
             self._restarter.restart_on_request()
 
         def look() -> None:
-            _aside(reactor)(take).addCallback(looked)
+            run_aside(reactor)(take).addCallback(looked)
 
         def looked(is_requested: bool) -> None:
             if is_requested:
                 log.make_logger().info("This node starts again, with its new configuration.")
-                self._stop_and(again, reactor, config.limits.shutdown_grace + RESTART_S)
+                self._stop_and(again, reactor, stop_s)
             else:
                 reactor.callLater(restart_request.LOOK_S, look)
 
@@ -173,71 +166,116 @@ class NodeService(MultiService):
             self._stopping = maybeDeferred(self._node.stopService).addBoth(lambda _: again())
 
 
+class HostService(NodeService):
+    """The service of a node with several processes. It contains their supervisor."""
+
+    _starter: int | None = None
+    """The pipe to the command that has started this daemon, while that waits for an answer."""
+
+    def startService(self) -> None:
+        # twistd would tell the command of a success when this returns. The processes take longer.
+        self._starter = self._twistd.pop("statusPipe", None)
+        self._heed()
+        MultiService.startService(self)
+
+    def started(self) -> None:
+        """Tell the command and the service manager that all processes have started."""
+        self._manager.start()
+        if self._starter is not None:
+            with suppress(OSError), open(self._starter, "wb") as pipe:
+                pipe.write(b"0")
+
+    def refuse(self, reactor: Any, why: str) -> None:
+        """Stop the processes and end with status 1, because one of them cannot start."""
+        log.make_logger().critical("{why}", why=why)
+
+        def end() -> None:
+            _remove_pid_file(self._twistd)
+            _tell_starter({"statusPipe": self._starter}, why)
+            os._exit(1)
+
+        reactor.addSystemEventTrigger("after", "shutdown", end)
+        _stop_soon(reactor)
+
+
 def makeService(options: Options) -> IService:
     """Return the service for the file `options["conf"]`. twistd calls this and then starts it."""
-    # Rarer garbage collections save a tenth of the time to import the node, and several per cent of
-    # the time of a PUT.
-    gc.set_threshold(20_000, 20, 50)
-    path = options["conf"]
-
-    def damaged(why: str) -> None:
-        reactor.callFromThread(lambda: service.restart(reactor, why))  # type: ignore[attr-defined]
-
+    collect_rarely()
+    path, twistd = options["conf"], getattr(options, "parent", None) or {}
     try:
-        check_twistd_paths(getattr(options, "parent", None) or {})
+        check_twistd_paths(twistd)
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
         config = adopt_name(check_usable(config, path, os.environ), socket.gethostname())
         # The import creates the reactor, so it must come after twistd has read its option
         # --reactor.
         from twisted.internet import reactor
 
-        from dynamo.node import makeNode, raise_open_files
-        from dynamo.node.directory_opening import open_directory
-        from dynamo.node.service_manager import ServiceManager
-
-        use_monotonic_time(reactor, NODE_CLOCK)
-        node = makeNode(
-            config,
-            reactor=reactor,
-            rng=random.Random(int.from_bytes(os.urandom(32), "big")),
-            wall_clock=time.time,
-            open_disk=partial(open_directory, config, reactor, damaged),
-            aside=_aside(reactor),
-            open_files=raise_open_files(),
-        )
-        # `heed_signals` will replace `reactor.stop`, so the method is looked up when it is called.
-        node.on_left = lambda: reactor.callLater(0, lambda: reactor.stop())  # type: ignore[attr-defined]
+        # After the count was lowered to 1, further members still have to hand over their data.
+        is_host = config.node.processes > 1 or find_used(config.node.data_dir)
+        return (_make_host if is_host else _make_node)(config, twistd, reactor)
     except ConfigError as error:
         raise SystemExit(str(locate(error, path, os.environ))) from None
     except DynamoError as error:
         text = str(error)
         raise SystemExit(text if text.startswith(path) else f"{path}: {text}") from None
-    twistd = getattr(options, "parent", None) or {}
+
+
+def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeService:
+    """Return the service of a node that runs in this process."""
+    from dynamo.node.directory_opening import note_suspicion
+
+    def prepare_restart() -> None:
+        note_suspicion(config.node.data_dir)
+        _remove_pid_file(twistd)  # twistd does not start while it names a running process.
+
+    node = make_real_node(config, reactor, lambda why: service.restart(reactor, why))
+    node.on_left = partial(_stop_soon, reactor)
     observer, reopen = _observer(config, twistd, reactor)
-    heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config))
-    manager = ServiceManager(
-        os.environ.get("NOTIFY_SOCKET", ""), lambda: node.self_check.why_not_ready(), reactor
-    )
-    restarter = _restarter(config, twistd)
+    stop_s = config.limits.shutdown_grace + RESTART_S
+    heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))
+    manager = _manager(lambda: node.self_check.why_not_ready(), reactor)
+    restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
     turns = TurnWatch(reactor)
     service: NodeService = NodeService(node, observer, heed, twistd, turns, manager, restarter)
     return service
 
 
+def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:
+    """Return the service of a node whose members run in processes of their own."""
+    from dynamo.host.log_relay import LogRelay
+    from dynamo.host.supervisor import STOP_S, Supervisor
+
+    if sys.platform != "linux":
+        raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")
+    use_monotonic_time(reactor, NODE_CLOCK)
+    relay = LogRelay(globalLogPublisher, time.time)
+    supervisor = Supervisor(prepare(config, os.urandom), reactor, relay, run_aside(reactor))
+    observer, reopen = _observer(config, twistd, reactor)
+    stop_s = config.limits.shutdown_grace + STOP_S + RESTART_S
+    heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))
+    manager = _manager(supervisor.why_not_ready, reactor)
+    restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
+    turns = TurnWatch(reactor)
+    service: HostService
+    service = HostService(supervisor, observer, heed, twistd, turns, manager, restarter)
+    supervisor.on_started = service.started
+    supervisor.on_refused = partial(service.refuse, reactor)
+    supervisor.on_left = partial(_stop_soon, reactor)
+    return service
+
+
+def _stop_soon(reactor: Any) -> None:
+    # `heed_signals` will replace `reactor.stop`, so the method is looked up when it is called.
+    reactor.callLater(0, lambda: reactor.stop())
+
+
+def _manager(why_not_ready: Callable[[], Problem | None], reactor: Any) -> ServiceManager:
+    return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), why_not_ready, reactor)
+
+
 def _heed(reactor: Any, reopen: Callable[[], None], heed_requests: Callable[[], None]) -> None:
     heed_signals(reactor, reopen)
     heed_requests()
-
-
-def _restarter(config: Config, twistd: Mapping[str, Any]) -> Restarter:
-    from dynamo.node.directory_opening import note_suspicion
-    from dynamo.node.restart import Restarter, twistd_command
-
-    def prepare() -> None:
-        note_suspicion(config.node.data_dir)
-        _remove_pid_file(twistd)  # twistd does not start while it names a running process.
-
-    return Restarter(twistd_command(twistd), NODE_CLOCK, prepare)
 
 
 def _remove_pid_file(twistd: Mapping[str, Any]) -> None:
@@ -258,26 +296,6 @@ def _tell_starter(twistd: Mapping[str, Any], why: str) -> None:
         # The command ends at the answer. Whoever called it must not find a pid file then.
         _remove_pid_file(twistd)
         os.write(pipe, f"1 {why}".encode("ascii", "backslashreplace")[:100])
-
-
-def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> None:
-    """Make `reactor` and its timers use a monotonic clock.
-
-    Twisted uses the wall clock. If somebody sets that back by an hour, every timer fires an hour
-    late.
-    """
-    # The function is replaced on the reactor itself because twistd has already created the reactor.
-    shift = seconds() - reactor.seconds()
-    reactor.seconds = seconds
-    for call in reactor.getDelayedCalls():
-        # All times move by the same amount, so the reactor's heap of timers stays in order.
-        call.time += shift
-        call.seconds = seconds
-
-
-def _aside(reactor: Any) -> Run:
-    """Return a function that runs a long computation in the reactor's thread pool."""
-    return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 
 
 def _observer(

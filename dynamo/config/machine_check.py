@@ -56,6 +56,16 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
     return msgspec.structs.replace(config, listen=msgspec.structs.replace(config.listen, **listen))
 
 
+def is_free(address: Address) -> bool:
+    """Return True if this machine can listen on a cluster address, by TCP and by UDP."""
+    try:
+        _try(address, socket.SOCK_STREAM)
+        _try(address, socket.SOCK_DGRAM)
+    except (OSError, OverflowError):
+        return False
+    return True
+
+
 def check_twistd_paths(options: Mapping[str, Any]) -> None:
     """Raise `ConfigError` for a path among twistd's options that would end it with a traceback."""
     folder = options.get("rundir") or "."

@@ -20,8 +20,8 @@ from dynamo.demo.node_files import configurations, load_node
 from dynamo.demo.output import Screen
 from dynamo.demo.processes import NodeProcess, twistd_command
 from dynamo.demo.steps import Demo
+from dynamo.process.real_node import use_monotonic_time
 from dynamo.signals import allow_more_stops
-from dynamo.tap import use_monotonic_time
 
 
 def run(

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 
 from dynamo.config import Config
-from dynamo.config.first_start import prepare
+from dynamo.config.first_start import Preparation, prepare
 from dynamo.node.directory_opening import open_directory
 from dynamo.node.node import Node
 from dynamo.node.shared_limits import OPEN_FILES, raise_open_files
@@ -36,6 +36,7 @@ def makeNode(
     open_disk: OpenDisk | None = None,
     aside: Run = run_here,
     open_files: int = OPEN_FILES,
+    preparation: Preparation | None = None,
 ) -> Node:
     """Return a node that has not been started.
 
@@ -43,8 +44,8 @@ def makeNode(
     (`dynamo.config.first_start`). `wall_clock` returns seconds since the epoch. Without
     `open_disk`, the node stores its data in the folder `node.data_dir`. `aside` runs computations
     that take seconds, if possible in another thread. `open_files` is the number of files that this
-    process may open.
+    process may open. A member of a host gets the `preparation` that its supervisor has made.
     """
-    preparation = prepare(config, os.urandom)
+    preparation = preparation or prepare(config, os.urandom)
     open_disk = open_disk or partial(open_directory, preparation.config, reactor)
     return Node(preparation, reactor, rng, os.urandom, wall_clock, open_disk, aside, open_files)

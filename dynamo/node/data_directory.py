@@ -23,12 +23,18 @@ from dynamo.storage.state.node_state import FILE, NodeState
 log = make_logger()
 
 
+class OutOfRing(DynamoError):
+    """The data directory belongs to a member that has left the ring, or was removed."""
+
+    code = "out_of_ring"
+
+
 def check_directory(config: Config, node_state: NodeState, layout_store: LayoutStore) -> None:
     """Raise `DynamoError` if the data directory belongs to another node or cluster, or to a member
     that has left the ring."""
     check_owner(config, node_of(node_state.actor), node_state.cluster)
     if layout_store.out:
-        raise DynamoError(
+        raise OutOfRing(
             f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
             "hold files that were deleted since then. To join again, set node.data_dir to a new "
             "folder. Keep the old one until you know that the cluster lacks no file."

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
 
 from dynamo.api.browser_guard import only_members
@@ -55,7 +55,14 @@ from dynamo.node.certificates import (
     member_certificate,
     takes_plain,
 )
-from dynamo.node.client_ports import client_sites
+from dynamo.node.client_ports import (
+    BACKLOG,
+    ClientPorts,
+    client_sites,
+    finish_site,
+    listen_alone,
+    within,
+)
 from dynamo.node.data_directory import check_directory, notice_copy
 from dynamo.node.greeting import greet
 from dynamo.node.identity import NodeIdentity
@@ -108,10 +115,6 @@ GOODBYE_S = 5.0
 PEER_GRACE_S = 1.0
 """Time that requests of other nodes have to finish when this node stops."""
 
-BACKLOG = 1024
-"""Connections that may wait to be accepted. If there are more, the client's system tries again
-after a second."""
-
 log = make_logger()
 
 
@@ -151,36 +154,45 @@ class Node(Service):
         self._wall_clock = wall_clock
         self._open_disk = open_disk or partial(LocalDisk, config.node.data_dir, reactor)
         self._refilling = RecoveryProgress(config.node.name)
-        self._ports: list[Any] = []
         self._filled: set[BatchQueue] = set()
         self.journal = Journal(wall_clock)
         self.on_left: Callable[[], object] = lambda: None
         """Called when this node has left the ring for good and can be stopped."""
 
     def startService(self) -> None:
+        try:
+            self.start()
+        except DynamoError as error:
+            log.critical("{node} cannot start: {why}", node=self.config.node.name, why=str(error))
+            raise SystemExit(f"{self.config.node.name} cannot start: {error}") from None
+
+    def start(self, *, is_supervised: bool = False) -> None:
+        """Start, or raise `DynamoError`. A supervisor decides when `client_ports` are opened."""
         super().startService()
+        self._is_supervised = is_supervised
         try:
             self.build()
             self._build_servers()
-            self._listen(self.config.listen.cluster, self._peer_factory())
+            cluster = self.config.listen.cluster
+            self._peer_port = listen_alone(self._reactor, cluster, self._peer_factory(), BACKLOG)
             self.join()
             # Clients come last, because their requests need all other parts.
-            for address, site in self._client_sites:
-                self._listen_for_clients(address, site)
-        except (DynamoError, CannotListenError, OSError) as error:
+            if not is_supervised:
+                self.client_ports.open()
+        except (CannotListenError, OSError) as error:
             why = str(error)
             if isinstance(error, OSError) and error.filename:
                 why = f"{error.filename} cannot be used ({error.strerror}). "
                 why += f"{remedy(error.errno).capitalize()}."
-            log.critical("{node} cannot start: {why}", node=self.config.node.name, why=why)
-            raise SystemExit(f"{self.config.node.name} cannot start: {why}") from None
+            raise DynamoError(why) from None
         self._pauses.start()
         self.background.start()
         self.self_check.start()
-        greet(self.config, asks_for_keys=self.asks_for_keys)
-        if self._preparation.starts_cluster and not self.node_state.actor:
-            tell_cluster(self._preparation)
-        self.access_setup.start()
+        if self.config.node.process == 0:  # It speaks for the host, and has its secrets.
+            greet(self.config, asks_for_keys=self.asks_for_keys)
+            if self._preparation.starts_cluster and not self.node_state.actor:
+                tell_cluster(self._preparation)
+            self.access_setup.start()
 
     def build(self) -> None:
         """Build all parts but the servers, and connect them. Nothing runs yet."""
@@ -204,40 +216,33 @@ class Node(Service):
         super().stopService()
         return Deferred.fromCoroutine(self._stop())
 
-    async def _stop(self) -> None:
-        peer_port, *client_ports = self._ports
-        for port in client_ports:
-            await _maybe(port.stopListening())
-        # The peers learn of the stop while requests finish here, so they already go elsewhere.
-        goodbye = self.view.announce_stop()
+    async def finish_clients(self) -> None:
+        """Take no new clients, and wait for the requests in progress. A stop begins with this."""
         # A stream of events would last for the whole grace.
         self._feed.stop()
-        grace = self.config.limits.shutdown_grace
-        finishing = [self._finish(site, grace) for _, site in self._client_sites]
-        await gatherResults([Deferred.fromCoroutine(each) for each in finishing])
-        await self._within(goodbye, GOODBYE_S)
-        await _maybe(peer_port.stopListening())
-        await self._finish(self._peer_site, PEER_GRACE_S)
+        await self.client_ports.finish(self.config.limits.shutdown_grace)
+
+    async def _stop(self) -> None:
+        await self.client_ports.close()
+        # The peers learn of the stop while requests finish here, so they already go elsewhere.
+        goodbye = self.view.announce_stop()
+        await self.finish_clients()
+        await within(goodbye, GOODBYE_S, self._reactor)
+        await maybeDeferred(self._peer_port.stopListening)
+        await finish_site(self._peer_site, PEER_GRACE_S, self._reactor)
         self.background.runner.stop()
         self.self_check.stop()
         self.access_setup.stop()
         self.view.stop()
         self._pauses.stop()
-        await _maybe(self._gossip_port.stopListening())
+        await maybeDeferred(self._gossip_port.stopListening)
         await self.coordinator.writer.reserver.close()
         await self._disk.stop_reading()
         await self.committer.close()
         self._peer_agent.close()
         await self._disk.stop()
-        log.info("{node} has stopped", node=self.config.node.name)
-
-    async def _finish(self, site: Site, seconds: float) -> None:
-        """Let the requests on one port finish, but abort them after so many seconds."""
-        await self._within(site.finish(), seconds)
-        site.abort()
-
-    async def _within(self, done: Deferred[None], seconds: float) -> None:
-        await done.addTimeout(seconds, self._reactor, lambda result, seconds: None)
+        if not self._is_supervised:
+            log.info("{node} has stopped", node=self.config.node.name)
 
     @property
     def asks_for_keys(self) -> bool:
@@ -516,7 +521,8 @@ class Node(Service):
         observers = self.metrics.request_answered, self.background.admission.request_waited
         self._peer_site = self._sharing.serve_peers(peer.app, *observers, only_members)
         self._feed = build_feed(self.journal, self.self_check)
-        self._client_sites = self._build_client_sites(observers)
+        sites = self._build_client_sites(observers)
+        self.client_ports = ClientPorts(self._reactor, sites, self._client_factory)
 
     def _build_client_sites(self, observers: tuple[Any, Any]) -> list[tuple[Address, Site]]:
         """Return the servers for clients. `observers` are the callbacks for response times."""
@@ -554,25 +560,18 @@ class Node(Service):
 
     # Callbacks and factories that the parts use.
 
-    def _listen(self, address: Address, factory: Any) -> None:
-        port = self._reactor.listenTCP(
-            address.port, factory, backlog=BACKLOG, interface=address.host
+    def _client_factory(self, site: Site) -> Any:
+        if self._certificate is None:
+            return site
+        # Programs on this machine, such as health checks, may do without TLS. So may everybody if
+        # there is no access control. The node refuses the others in words.
+        return OptionalTls(
+            site,
+            self._certificate,
+            self._reactor,
+            lambda: self.config.tls.cert is None,
+            site.connections,
         )
-        self._ports.append(port)
-
-    def _listen_for_clients(self, address: Address, site: Site) -> None:
-        factory: Any = site
-        if self._certificate is not None:
-            # Programs on this machine, such as health checks, may do without TLS. So may everybody
-            # if there is no access control. The node refuses the others in words.
-            factory = OptionalTls(
-                site,
-                self._certificate,
-                self._reactor,
-                lambda: self.config.tls.cert is None,
-                site.connections,
-            )
-        self._listen(address, factory)
 
     def _peer_factory(self) -> Any:
         """Return what serves the cluster port: HTTP, and inside TLS if there is a secret."""
@@ -670,8 +669,3 @@ class Node(Service):
         """Tell the other members that this node has left the ring, and let it be stopped."""
         self.view.gossip.update_description(role=Role.LEAVING)
         self.on_left()
-
-
-async def _maybe(result: Any) -> None:
-    if result is not None:
-        await result

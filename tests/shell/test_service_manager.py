@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo.core.problems.snapshot import Problem
-from dynamo.node.service_manager import LOOK_S, ServiceManager
+from dynamo.process.service_manager import LOOK_S, ServiceManager
 
 WAITS = Problem("not_joined", "warn", "n1", "It asks the seeds.", "", stops=True)
 

@@ -27,6 +27,9 @@ FATAL = (signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT)
 VARIABLE = "_DYNAMO_RESTARTS"
 """The variable in which a process tells the next one how many restarts have followed each other."""
 
+RESTART_S = 2.0
+"""Seconds that a node with a damaged store has to stop in order, before it starts again."""
+
 RESTARTS_MAX = 5
 CALM_S = 60.0
 """A process that has run for so many seconds begins to count restarts anew."""
@@ -40,7 +43,8 @@ log = make_logger()
 
 
 class Restarter:
-    """Runs `command` in place of this process.
+    """Runs `command` in place of this process. Without one it only ends the process, which a
+    supervisor starts again.
 
     `prepare()` is called before the process ends, in any thread. Create this object before the
     process changes its folder.
@@ -84,7 +88,8 @@ class Restarter:
                 )
             else:
                 log.error("{why} This node starts again, and checks its whole store.", why=why)
-                self._replace(count)
+                if self._command:
+                    self._replace(count)
         except OSError as error:
             log.critical("This node cannot start again by itself: {why}", why=error)
         finally:

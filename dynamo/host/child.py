@@ -1,0 +1,108 @@
+"""One process of a host as the supervisor sees it, from its start to its end."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import attrs
+from twisted.internet.error import ProcessExitedAlready
+from twisted.internet.protocol import ProcessProtocol
+from twisted.python.failure import Failure
+
+import dynamo
+from dynamo.host import messages
+from dynamo.host.log_relay import LogRelay
+
+
+@attrs.define(eq=False)
+class Child(ProcessProtocol):
+    """The process `index` of a host. `on_change` is called after each report and at its end."""
+
+    index: int
+    relay: LogRelay
+    on_change: Callable[[Child], None]
+
+    status: messages.ProcessStatus | None = None
+    """The last status, None until the member has started."""
+
+    refusal: str = ""
+    left: messages.Left | None = None
+
+    end: str = ""
+    """How the process has ended, in words. It is "" while the process runs."""
+
+    is_finished: bool = False
+    """True if the process stops, and has answered its last client."""
+
+    silent_looks: int = 0
+    """Looks of the supervisor since the last report."""
+
+    _orders: dict[type[messages.Order], messages.Order] = attrs.field(factory=dict)
+    """The last order of each kind."""
+
+    _decoder: messages.Decoder = attrs.field(factory=messages.Decoder)
+    _process: Any = None
+
+    def spawn(self, reactor: Any) -> None:
+        """Start the process, with the code of this one. It waits for the order `Start`."""
+        code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
+        path = [*sys.path, code] if code not in sys.path else sys.path
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
+        environment.pop("NOTIFY_SOCKET", None)
+        words = [sys.executable, "-P", "-m", "dynamo.host", str(os.getpid()), f"{self.index + 1}"]
+        pipes = {messages.ORDERS: "w", 1: "r", messages.LOG: "r", messages.REPORTS: "r"}
+        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=pipes)
+
+    @property
+    def is_serving(self) -> bool:
+        """True if the member has started, and does not stop."""
+        return self.status is not None and not (self.is_finished or self.left or self.end)
+
+    @property
+    def is_ready(self) -> bool:
+        """True if the member can serve clients."""
+        return self.is_serving and self.status is not None and self.status.why_not_ready is None
+
+    def has_order(self, order: messages.Order) -> bool:
+        """Return True if this is the last order of its kind."""
+        return self._orders.get(type(order)) == order
+
+    def order(self, order: messages.Order) -> None:
+        """Send an order, unless the process has it already."""
+        if not (self.has_order(order) or self.end):
+            self._orders[type(order)] = order
+            self._process.writeToChild(messages.ORDERS, messages.encode(order))
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal, unless the process has ended."""
+        with suppress(ProcessExitedAlready):
+            self._process.signalProcess(int(number))
+
+    def childDataReceived(self, childFD: int, data: bytes) -> None:
+        if childFD != messages.REPORTS:
+            self.relay.feed(self.index, data)
+            return
+        self.silent_looks = 0
+        for report in self._decoder.feed(data):
+            if isinstance(report, messages.ProcessStatus):
+                self.status = report
+            elif isinstance(report, messages.CannotStart):
+                self.refusal = report.why
+            elif isinstance(report, messages.Left):
+                self.left = report
+            else:
+                self.is_finished = True
+        self.on_change(self)
+
+    def processEnded(self, reason: Failure) -> None:
+        self.relay.feed(self.index, b"\n")
+        ended: Any = reason.value
+        self.end = f"with status {ended.exitCode}"
+        if ended.signal:
+            self.end = f"by signal {ended.signal} ({signal.strsignal(ended.signal)})"
+        self.on_change(self)

@@ -1,0 +1,68 @@
+"""The data directories of the further members of a host, which lie in that of the first.
+
+A directory is only deleted if other members have all its data. It may be a disk of its own, so its
+content goes first.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+from dynamo.config.members import member_directory
+from dynamo.config.validation import PROCESSES_MAX
+from dynamo.storage.disk.files import sync_directory
+
+HANDED_OVER = "handed_over"
+"""The file that says that a directory is being deleted. It is deleted last."""
+
+KEPT = "removed"
+"""The name of the folders in a directory with the data of members that were removed."""
+
+_PARTS = ("chunks", "store", "members", "members.new")
+"""All that a further member stores in its directory."""
+
+
+def find_used(data_dir: Path) -> set[int]:
+    """Return the indexes of the further members that have data in the host's directory."""
+    return {
+        index
+        for index in range(1, PROCESSES_MAX)
+        if any(os.path.lexists(member_directory(data_dir, index) / part) for part in _PARTS)
+    }
+
+
+def is_handed_over(folder: Path) -> bool:
+    """Return True if the deletion of a member's directory was begun and not ended."""
+    return os.path.exists(folder / HANDED_OVER)
+
+
+def delete(folder: Path) -> None:
+    """Delete the directory of a member that has handed over its data. This may take long."""
+    (folder / HANDED_OVER).touch()
+    sync_directory(str(folder))
+    for path in (folder / part for part in _PARTS):
+        if path.is_dir():
+            for inner in path.iterdir():
+                shutil.rmtree(inner) if inner.is_dir() else inner.unlink()
+            with suppress(OSError):  # It may be a link or a disk of its own.
+                path.rmdir()
+        else:
+            path.unlink(missing_ok=True)
+    sync_directory(str(folder))
+    (folder / HANDED_OVER).unlink()
+    with suppress(OSError):
+        folder.rmdir()
+
+
+def set_aside(folder: Path) -> Path:
+    """Move the data of a member out of the way of a new one. Return the folder that has it now."""
+    kept = next(path for n in count(1) if not (path := folder / f"{KEPT}-{n}").exists())
+    kept.mkdir()
+    for part in _PARTS:
+        with suppress(FileNotFoundError):
+            (folder / part).rename(kept / part)
+    return kept

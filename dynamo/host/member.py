@@ -1,0 +1,191 @@
+"""One process of a host: a node that takes the orders of the supervisor and reports to it."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from functools import partial
+from typing import Any, NoReturn
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.process import ProcessReader
+from twisted.logger import globalLogBeginner
+
+from dynamo import log as logging
+from dynamo.config.members import member_config
+from dynamo.core.ring.hosts import host_of, index_of
+from dynamo.errors import DynamoError
+from dynamo.host import messages
+from dynamo.host.ports import listen_shared, with_free_port
+from dynamo.long_turns import TurnWatch
+from dynamo.node import Node
+from dynamo.node.data_directory import OutOfRing
+from dynamo.node.directory_opening import note_suspicion
+from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node
+from dynamo.process.restart import RESTART_S, Restarter
+from dynamo.signals import allow_more_stops
+
+LOOK_S = 0.1
+"""Seconds between two reports while the member does not serve clients. They grow to `SERVING_S`."""
+SERVING_S = 5.0
+"""The same while it does."""
+
+log = logging.make_logger()
+
+
+def run() -> None:
+    """Wait for the order to start, and run the member until it is stopped."""
+    collect_rarely()
+    decoder, orders = messages.Decoder(), list[Any]()
+    while not orders:
+        orders += decoder.feed(os.read(messages.ORDERS, 65536) or sys.exit(1))
+    start, *early = orders
+    out = logging.LogPipe(messages.LOG, is_private=start.is_log_private)
+    observer = logging.observer(out, "json", start.host.config.log.level)
+    globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)
+    from twisted.internet import reactor
+
+    member = Member(start, reactor, decoder)
+    member.start()
+    for order in early:
+        member.obey(order)
+    reactor.run()  # type: ignore[attr-defined]
+
+
+def _report(report: messages.Report) -> None:
+    left = memoryview(messages.encode(report))
+    with suppress(BrokenPipeError):  # The supervisor has ended, and so will this process.
+        while left:
+            left = left[os.write(messages.REPORTS, left) :]
+
+
+def _refuse(why: str) -> NoReturn:
+    _report(messages.CannotStart(why))
+    os._exit(1)
+
+
+class Member:
+    """The node of this process. `decoder` has the beginning of the next order."""
+
+    def __init__(self, start: messages.Start, reactor: Any, decoder: messages.Decoder) -> None:
+        self._reactor, self._decoder = reactor, decoder
+        self._config = config = with_free_port(start.host.config, start.index)
+        self._usual_port = member_config(start.host.config, start.index).listen.cluster.port
+        self._may_stop: Deferred[None] = Deferred()
+        self._timer: IDelayedCall | None = None
+        self._pause_s = LOOK_S
+        self._is_stopping = self._has_handed_over = False
+        # The supervisor starts the process again, so it needs no command for that.
+        self._restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
+        preparation = attrs.evolve(start.host, config=config)
+        try:
+            self._node: Node = make_real_node(config, reactor, self._damaged, preparation)
+        except DynamoError as error:
+            _refuse(str(error))
+        self._node.on_left = lambda: reactor.callLater(0, self._left)
+
+    def start(self) -> None:
+        """Start the node without its ports for clients, or end the process."""
+        reactor, node = self._reactor, self._node
+        allow_more_stops(reactor, lambda: None)
+        self._restarter.heed_fatal_signals()
+        TurnWatch(reactor).start()
+        try:
+            node.start(is_supervised=True)
+        except DynamoError as error:
+            if self._config.node.process and isinstance(error, OutOfRing):
+                self._report_left()
+                os._exit(0)
+            _refuse(str(error))
+        if self._config.listen.cluster.port != self._usual_port:
+            log.warn(
+                "Port {usual} is in use, so this process serves other nodes on {address}. A "
+                "firewall must let them reach it, by TCP and UDP.",
+                usual=self._usual_port,
+                address=self._config.listen.cluster,
+            )
+        ProcessReader(reactor, self, "orders", messages.ORDERS)
+        reactor.addSystemEventTrigger("before", "shutdown", self._shut_down)
+        node.view.watch_ring(self._ring_changed)
+        self._ring_changed()
+        self._look()
+        freeze_objects()
+
+    def childDataReceived(self, name: str, data: bytes) -> None:
+        """Carry out the orders in these bytes. `ProcessReader` calls this."""
+        for order in self._decoder.feed(data):
+            self.obey(order)
+
+    def childConnectionLost(self, name: str, reason: object) -> None:
+        """Do nothing. The system ends this process together with the supervisor."""
+
+    def obey(self, order: messages.Order) -> None:
+        """Carry out an order of the supervisor."""
+        if isinstance(order, messages.LogFault):
+            logging.note_relay_error(order.why)
+        elif isinstance(order, messages.Stop):
+            self._may_stop.callback(None)
+        elif isinstance(order, messages.Listen) and not self._is_stopping:
+            ports = self._node.client_ports
+            try:
+                if order.is_wanted:
+                    ports.open(listen_shared)
+                else:
+                    ports.close()
+            except CannotListenError as error:
+                _refuse(str(error))
+            self._look()
+
+    def _ring_changed(self) -> None:
+        layout, name = self._node.view.layout, self._config.node.name
+        if layout.knows(name):
+            self._has_handed_over = layout.has_handed_over(name)
+        self._pause_s = LOOK_S
+        if self._timer is not None and self._timer.active():
+            self._timer.reset(0)
+
+    def _look(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        node, why = self._node, self._node.self_check.why_not_ready()
+        port = self._config.listen.cluster.port
+        _report(messages.ProcessStatus(why, node.client_ports.is_open, port, self._find_in_ring()))
+        self._pause_s = SERVING_S if why is None else min(self._pause_s * 1.05, SERVING_S)
+        self._timer = self._reactor.callLater(self._pause_s, self._look)
+
+    def _find_in_ring(self) -> frozenset[int]:
+        names, host = self._node.layout_store.layout.names(), self._config.node.host
+        return frozenset(index_of(name) for name in names if host_of(name) == host)
+
+    def _report_left(self) -> None:
+        is_empty = self._node.records.totals()[0] == 0
+        _report(messages.Left(self._has_handed_over or is_empty, 0 in self._find_in_ring()))
+
+    def _left(self) -> None:
+        self._report_left()
+        self._reactor.stop()
+
+    def _damaged(self, why: str) -> None:
+        """End the process, because its store is damaged. The next one repairs it."""
+        end = partial(self._restarter.restart, f"The store is damaged: {why}.")
+        self._reactor.callLater(RESTART_S, end)
+        self._reactor.addSystemEventTrigger("after", "shutdown", end)
+        self._reactor.stop()
+
+    def _shut_down(self) -> Deferred[None]:
+        self._is_stopping = True
+        return Deferred.fromCoroutine(self._stop())
+
+    async def _stop(self) -> None:
+        # The requests of the other processes may need this member's data until they are finished.
+        await self._node.finish_clients()
+        self._node.self_check.stop()  # It is no problem that they stop too.
+        _report(messages.Finished())
+        await self._may_stop
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        await self._node.stopService()

@@ -1,0 +1,89 @@
+"""A node with a process to itself, and with the real clocks, random numbers and disk.
+
+A node does not choose these. Tests and the simulator give it others.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import random
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.threads import deferToThreadPool
+
+from dynamo.config import Config
+from dynamo.config.first_start import Preparation
+from dynamo.storage.disk.worker_threads import Run
+
+if TYPE_CHECKING:
+    from dynamo.node import Node
+
+NODE_CLOCK: Callable[[], float] = (
+    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic
+)
+"""The clock of a node, which nobody can set. On Linux it goes on while the machine sleeps, so the
+node notices afterwards that it was away. `time.monotonic` stands still meanwhile."""
+
+
+def make_real_node(
+    config: Config,
+    reactor: Any,
+    on_damage: Callable[[str], object],
+    preparation: Preparation | None = None,
+) -> Node:
+    """Return a node that has not been started. `preparation` is that of `makeNode`.
+
+    `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
+    """
+    from dynamo.node import makeNode, raise_open_files
+    from dynamo.node.directory_opening import open_directory
+
+    use_monotonic_time(reactor, NODE_CLOCK)
+    damaged = partial(reactor.callFromThread, on_damage)
+    return makeNode(
+        config,
+        reactor=reactor,
+        rng=random.Random(int.from_bytes(os.urandom(32), "big")),
+        wall_clock=time.time,
+        open_disk=partial(open_directory, config, reactor, damaged),
+        aside=run_aside(reactor),
+        open_files=raise_open_files(),
+        preparation=preparation,
+    )
+
+
+def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> None:
+    """Make `reactor` and its timers use a monotonic clock.
+
+    Twisted uses the wall clock. If somebody sets that back by an hour, every timer fires an hour
+    late.
+    """
+    # The function is replaced on the reactor itself because twistd has already created the reactor.
+    shift = seconds() - reactor.seconds()
+    reactor.seconds = seconds
+    for call in reactor.getDelayedCalls():
+        # All times move by the same amount, so the reactor's heap of timers stays in order.
+        call.time += shift
+        call.seconds = seconds
+
+
+def run_aside(reactor: Any) -> Run:
+    """Return a function that runs a long computation in the reactor's thread pool."""
+    return partial(deferToThreadPool, reactor, reactor.getThreadPool())
+
+
+def collect_rarely() -> None:
+    """Make garbage collections rarer. This saves a tenth of the time to import the node, and
+    several per cent of the time of a PUT."""
+    gc.set_threshold(20_000, 20, 50)
+
+
+def freeze_objects() -> None:
+    """Hide the present objects from the garbage collector. They live as long as the process."""
+    gc.collect()
+    gc.freeze()
