@@ -6,7 +6,8 @@ have them. A field may be missing if the node runs an older release.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
+from http.client import HTTPException
 from typing import Any
 
 from dynamo.cli.failure import BAD, WARN, Failure
@@ -32,7 +33,12 @@ def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[J
     A node knows its own disk and tasks, and who is away. So one node is asked for everything, and
     the others only for what concerns themselves.
     """
-    found: list[Json] = client.ask("GET", "/v1/problems").json()["problems"]
+    answer = client.ask("GET", "/v1/problems", accept=(404,))
+    found: list[Json] = (
+        list(_visible_problems(client, cluster))
+        if answer.status == 404
+        else answer.json()["problems"]
+    )
     members = {member["name"] for member in cluster["members"]}
     others = [
         member
@@ -58,6 +64,40 @@ def find_problems(session: Session, client: NodeClient, cluster: Json) -> list[J
     return sorted(found, key=lambda p: (_RANKS.get(p["severity"], 2), p["code"] != "node_away"))
 
 
+def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
+    """Yield the problems that can be seen from outside a node whose release does not tell any."""
+    node, members = cluster["node"], [m for m in cluster["members"] if belongs(m)]
+    for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
+        yield _problem("node_away", "warn", name, f"{name} is away.", f"Start {name} again.")
+    if why := why_not_ready(client):
+        # No file is affected if the node only joins or leaves.
+        is_active = any(m["name"] == node and m["role"] == "active" for m in members)
+        says = f"{node} is not ready. {why}"
+        yield _problem("not_ready", "bad" if is_active else "warn", node, says)
+    yield _problem("older_release", "note", node, tells_no_problems(node), "Ask a newer node.")
+
+
+def _problem(code: str, severity: str, about: str, says: str, *remedies: str) -> Json:
+    do = [{"text": remedy, "command": ""} for remedy in remedies]
+    return {"code": code, "severity": severity, "about": about, "says": says, "means": "", "do": do}
+
+
+def why_not_ready(client: NodeClient) -> str:
+    """Return why a node does not serve clients yet, or "" if it does."""
+    try:
+        answer = client.look("/readyz")
+    except ConnectionRefusedError:
+        return "It does not run."  # The other members may need seconds to notice.
+    except (OSError, HTTPException):
+        return ""  # Its address may be out of reach from here, while the other members see it.
+    return client.failure(answer).message if answer.status == 503 else ""
+
+
+def tells_no_problems(node: str) -> str:
+    """Return the sentence for a node without `/v1/problems`."""
+    return f"{node} runs an older release, which does not tell its problems, such as a full disk."
+
+
 def exit_status(problems: Iterable[Json]) -> int:
     """Return the exit status for a list of problems: 0 if all is well."""
     return max((_STATUSES.get(problem["severity"], 0) for problem in problems), default=0)
@@ -77,9 +117,20 @@ def state_of(member: Json, away_s: float | None = None) -> str:
         return word if away_s is None else f"{word} for {span(away_s)}"
     if liveness == "suspect":
         return "does not answer"
+    if missing := _missing_processes(member):
+        return f"{len(missing)} of {len(processes_of(member))} processes away"
     if refill:
         return f"restores its disk, {plural(refill['partitions_left'], 'partition')} left"
     return {"active": "well", "joining": "joins", "leaving": "leaves"}.get(member["role"], "well")
+
+
+def processes_of(member: Json) -> list[Json]:
+    """Return the processes of a node. A node with only one lists none, and stands for it."""
+    return [process for process in member.get("processes") or (member,) if belongs(process)]
+
+
+def _missing_processes(member: Json) -> list[str]:
+    return [process["name"] for process in processes_of(member) if process["liveness"] != "alive"]
 
 
 def belongs(member: Json) -> bool:
@@ -91,18 +142,26 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
     """Return what is still to be done before another node may be restarted, as sentences.
 
     This is empty if all members are there, no hints are left and the ring does not change. The
-    hints of the members in `delivered` do not count.
+    hints of the processes in `delivered` do not count.
     """
     members = [member for member in cluster["members"] if belongs(member)]
     away = [member["name"] for member in members if member["liveness"] != "alive"]
     restoring = [member["name"] for member in members if member.get("refill")]
-    having = [m for m in members if m["hints"] and m["name"] not in delivered]
-    hints = sum(member["hints"] for member in having)
-    keepers = [member["name"] for member in having]
+    lacking = [n for m in members if m["name"] not in away for n in _missing_processes(m)]
+    kept = {
+        member["name"]: sum(p["hints"] for p in processes_of(member) if p["name"] not in delivered)
+        for member in members
+    }
+    hints, keepers = sum(kept.values()), [name for name, count in kept.items() if count]
     change = cluster.get("change")
     found = []
     if away:
         found.append(f"{names(away)} {'is' if len(away) == 1 else 'are'} away.")
+    if lacking:
+        one = len(lacking) == 1
+        found.append(
+            f"The process{'' if one else 'es'} {names(lacking)} {'is' if one else 'are'} away."
+        )
     if restoring:
         verb = "restores" if len(restoring) == 1 else "restore"
         found.append(f"{names(restoring)} still {verb} lost data.")
@@ -119,6 +178,9 @@ def change_text(change: Json) -> str:
     joining, leaving = change.get("joining") or (), change.get("leaving") or ()
     who = [f"{names(joining)} {'joins' if len(joining) == 1 else 'join'}"] if joining else []
     who += [f"{names(leaving)} {'leaves' if len(leaving) == 1 else 'leave'}"] if leaving else []
+    if regrouping := change.get("regrouping"):
+        verb = "gets" if len(regrouping) == 1 else "get"
+        who.append(f"{names(regrouping)} {verb} another number of processes")
     text = " and ".join(who) or "The ring changes"
     left, seconds = change.get("partitions_left"), change.get("seconds_left")
     if change.get("missing"):

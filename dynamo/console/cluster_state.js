@@ -16,6 +16,8 @@ const STREAM_AGAIN_MS = 30000;
 const HAPPENED_MAX = 500;
 const HISTORY_MAX = 90;
 const RETURN_MS = 4000;
+const SAME_MS = 3000;
+const MEASURE = /[\d.,]+ (s|min|hours?|days?|bytes?|[kMGT]B)\b/g;
 const AWAY = new Set(["dead", "left"]);
 
 /** The latest facts. A field is null until the node has told it. */
@@ -151,9 +153,16 @@ const EVENTS = {
   happened: told => addHappened([told]),
 };
 
+/** Return true if two events are one. Each process of a node sees a thing at a moment of its own. */
+function isSame(one, other) {
+  if (one.at === other.at) return one.text === other.text;
+  const gist = ({text}) => text.replace(MEASURE, "");
+  return one.kind === other.kind && (one.isPast || other.isPast) && Math.abs(Date.parse(one.at) - Date.parse(other.at)) < SAME_MS && gist(one) === gist(other);
+}
+
 /** Add events to those that are known. The stream and the answer about the past may both have one. */
 function addHappened(events) {
-  const isKnown = event => cluster.happened.some(({at, text}) => at === event.at && text === event.text);
+  const isKnown = event => cluster.happened.some(known => isSame(known, event));
   const added = events.filter(event => !isKnown(event));
   // Events of other nodes may come late. The sort keeps the order of those with the same time.
   cluster.happened = [...added, ...cluster.happened]
@@ -257,7 +266,7 @@ async function readRing() {
 
 async function readPast() {
   const told = await get("v1/events?past=200").catch(() => null);
-  if (told?.events) addHappened(told.events);
+  if (told?.events) addHappened(told.events.map(event => ({...event, isPast: true})));
   cluster.hasPast = true;
   changed();
 }

@@ -80,13 +80,16 @@ const problem = found => html`<li><b>${found.says}</b> ${found.means}
 /** Return what to say of a change of the ring, or null if there is none. */
 function change() {
   if (!cluster.change) return null;
-  const {joining, leaving, bytes, seconds_left: left} = cluster.change;
-  const who = joining.length ? `${names(joining, 3)} takes over its share` : `${names(leaving, 3)} hands over its data`;
+  const {joining, leaving, regrouping = [], partitions_left: partitions, bytes, seconds_left: left} = cluster.change;
+  const who = joining.length ? `${names(joining, 3)} takes over its share` : leaving.length ? `${names(leaving, 3)} hands over its data`
+    : regrouping.length ? `${names(regrouping, 3)} gets another number of processes` : "The nodes get other shares of the data";
+  // The ring shows nodes, so it does not know how many copies move inside of one.
+  const done = joining.length || leaving.length || !regrouping.length ? percent(movedShare()) : `${count(partitions)} partitions to go`;
   const time = left == null ? "" : `, about ${duration(left)} left`;
   const stay = () => post("v1/cluster/leave", {cancel: true});
   return {
     action: leaving.includes(cluster.node) ? html`<button @click=${stay}>Keep ${cluster.node}</button>` : nothing,
-    quiet: true, severity: "note", says: `${who}: ${percent(movedShare())}${time}.`,
+    quiet: true, severity: "note", says: `${who}: ${done}${time}.`,
     means: `All files stay readable and writable. ${size(bytes)} moved.`,
   };
 }

@@ -4,12 +4,16 @@ import {duration} from "./format.js";
 
 const NEARLY_FULL = 0.1;
 /** Kinds of states, those that need somebody first. */
-const RANKS = ["away", "silent", "full", "restoring", "joining", "leaving", "well"];
+const RANKS = ["away", "silent", "partial", "full", "restoring", "joining", "leaving", "well"];
+
+/** Return how many processes of a node do not answer. A node with only one lists none. */
+const missingProcesses = ({processes = []}) => processes.filter(process => process.liveness !== "alive").length;
 
 /** Return the kind of a member's state, one of `RANKS`. */
 export function kindOf(member) {
   if (member.liveness === "dead" || member.liveness === "left") return "away";
   if (member.liveness === "suspect") return "silent";
+  if (missingProcesses(member)) return "partial";
   if (member.disk && member.disk.free < member.disk.size * NEARLY_FULL) return "full";
   if (member.refill) return "restoring";
   return member.role === "active" ? "well" : member.role;
@@ -25,6 +29,7 @@ const WORDS = {
     return since ? `${word} for ${secondsSince(since)}` : word;
   },
   silent: () => "does not answer",
+  partial: member => `${missingProcesses(member)} of ${member.processes.length} processes away`,
   full: () => "disk nearly full",
   restoring: () => "restores its data",
   joining: () => "joining",

@@ -39,6 +39,7 @@ export function show([name]) {
     <div class="node-page">
       <section class="card" aria-labelledby="about-title"><h2 id="about-title">Facts</h2>${facts(member)}</section>
       <div class="column">
+        ${member.processes ? processes(member) : nothing}
         ${name === cluster.node ? html`${backgroundWork()}${repairState()}` : elsewhere(member)}
         <section class="card" aria-labelledby="events-title"><h2 id="events-title">What happened to it</h2>${happenedList(events)}</section>
       </div>
@@ -75,8 +76,22 @@ function facts(member) {
     ["Address for clients", member.api],
     ["Address for nodes", member.cluster],
   ];
-  if (member.refill) lines.push(["Restores its data", `${count(member.refill.left)} partitions left, ${duration(member.refill.seconds_left)}`]);
+  if (member.refill) lines.push(["Restores its data", `${count(member.refill.partitions_left)} partitions left, ${duration(member.refill.seconds_left)}`]);
   return html`<dl class="facts">${lines.map(([label, value]) => html`<div><dt>${label}</dt><dd>${value}</dd></div>`)}</dl>`;
+}
+
+/** Return the processes of a node that has several. Each owns a part of the node's places. */
+function processes(member) {
+  const row = process => html`<tr>
+    <th scope="row"><i class=${`state ${kindOf({...process, disk: null})}`}></i>${process.name.split("/")[1] ?? 1}</th>
+    <td>${wordsOf({...process, name: null, disk: null})}</td><td class="number">${count(process.objects)}</td>
+    <td class="number wide">${count(process.requests_per_second == null ? null : Math.round(process.requests_per_second))}</td>
+    <td class="wide dim">${process.cluster}</td></tr>`;
+  return html`<section class="card" aria-labelledby="processes-title">
+    <div class="card-head"><h2 id="processes-title">Processes</h2><span class="dim">each has a part of the copies</span></div>
+    <table class="nodes"><thead><tr><th>Process</th><th>State</th><th class="number">Copies</th>
+      <th class="number wide">Requests/s</th><th class="wide">Address for nodes</th></tr></thead>
+      <tbody>${member.processes.map(row)}</tbody></table></section>`;
 }
 
 const elsewhere = member => html`<section class="card"><h2>Background work and repair</h2>

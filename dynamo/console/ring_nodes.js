@@ -35,7 +35,7 @@ function returning() {
 function movers() {
   if (!cluster.change) return [];
   const {joining, leaving, transfers} = cluster.change;
-  const pairs = new Set(transfers.map(move => JSON.stringify([move.from, move.to])));
+  const pairs = new Set(transfers.filter(move => move.from !== move.to).map(move => JSON.stringify([move.from, move.to])));
   if (pairs.size) return [...pairs].map(JSON.parse).map(([from, to]) => ({from, to, kind: "moves"}));
   const others = cluster.members.map(member => member.name).filter(name => ![...joining, ...leaving].includes(name));
   return [

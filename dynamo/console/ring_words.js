@@ -51,11 +51,14 @@ function back() {
   return html`<b class="accent">${names([...cluster.returned.keys()], 3)}</b> is back. The others hand over ${what}.`;
 }
 
-function moving({joining, leaving}) {
+function moving({joining, leaving, regrouping = []}) {
+  if (regrouping.length && !joining.length && !leaving.length) {
+    return html`Copies move between the processes of <b class="accent">${names(regrouping, 3)}</b>. They stay on their node, so the ring looks the same.`;
+  }
   if (joining.length) {
     return html`<b class="accent">Filled</b>: ${names(joining, 3)} has it already.
       <b class="accent">Outlined</b>: on its way, and reads still go to the old owner. They move over when all has arrived.`;
   }
-  return html`<b class="accent">Filled</b>: copied from ${names(leaving, 3)} to its new owner.
+  return html`<b class="accent">Filled</b>: copied ${leaving.length ? `from ${names(leaving, 3)} ` : ""}to its new owner.
     <b class="accent">Outlined</b>: on its way. No file has fewer copies meanwhile.`;
 }

@@ -279,3 +279,19 @@ def test_ls_marks_files_that_cannot_be_read(store: FakeStore) -> None:
     store.prepare("GET /v1/buckets/photos/objects", Reply(200, told))
     result = run_command("ls", "photos/", url=store.url)
     assert result.stdout.split() == ["cannot", "be", "read", "now", "cat.jpg"]
+
+
+def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
+    store: FakeStore,
+) -> None:
+    store.prepare("GET /v1/problems", problem(404, "no_such_route", "Nothing is served."))
+    assert run_command("status", url=store.url).stdout.startswith("demo: All is well.\nNODE")
+    assert "n1 runs an older release" in run_command("doctor", url=store.url).stdout
+    assert "n1 runs an older release" in run_command("doctor", "--json", url=store.url).stderr
+    store.members.append(member("n2", liveness="dead"))
+    result = run_command("status", url=store.url)
+    assert (result.exit_code, result.stdout.splitlines()[0]) == (10, "demo: n2 is away.")
+    store.prepare("GET /readyz", Reply(503, {"detail": "1 of 2 needed nodes are up."}))
+    result = run_command("status", url=store.url)
+    assert result.exit_code == 11
+    assert result.stdout.startswith("demo: n1 is not ready. 1 of 2 needed nodes are up.")

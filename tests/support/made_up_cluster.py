@@ -17,6 +17,7 @@ import msgspec
 
 from dynamo.core.problems.rules import find_problems
 from dynamo.core.problems.snapshot import Neighbour, Partitions, Problem, Snapshot
+from dynamo.core.ring.hosts import member_name
 
 ROWS_MAX = 1024
 TASKS = ("handoff", "antientropy", "scrub", "tombstones", "transfer")
@@ -299,6 +300,21 @@ class MadeUpCluster:
             ),
         ):
             self.happen(kind, node, text, datetime.now(UTC) - timedelta(hours=hours))
+
+    def split(self, name: str, count: int, away: int = 0) -> None:
+        """Let a node have several processes, of which the last ones are `away`."""
+        node = self.members[name]
+        part = {key: node[key] // count for key in ("objects", "requests_per_second")}
+        gone = {"liveness": "dead", "requests_per_second": None}
+        node["processes"] = [
+            {
+                **node,
+                **part,
+                "name": member_name(name, index),
+                **(gone if index >= count - away else {}),
+            }
+            for index in range(count)
+        ]
 
     def kill(self, name: str, hints: int = 138) -> None:
         """Let a member go away. Some others keep hints for it."""

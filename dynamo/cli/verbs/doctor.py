@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.health import exit_status, find_problems
+from dynamo.cli.failure import NOT_THERE, Failure
+from dynamo.cli.health import exit_status, find_problems, tells_no_problems
 from dynamo.cli.machine import Finding, check_clock, check_configuration
 from dynamo.cli.session import Session, with_cluster
 from dynamo.cli.terminal import STYLES, print_text
@@ -34,7 +34,10 @@ def command(session: Session, conf: str | None) -> None:
     """
     client, severities = session.client(), list[Mapping[str, Any]]()
     if session.as_json:
-        answer = client.ask("GET", "/v1/problems")
+        answer = client.ask("GET", "/v1/problems", accept=(404,))
+        if answer.status == 404:
+            node = printable(client.cluster().json()["node"])
+            raise Failure(f"{tells_no_problems(node)} Leave out --json.", NOT_THERE)
         session.print_answer(answer)
         click.get_current_context().exit(exit_status(answer.json()["problems"]))
     findings, status = [], 0

@@ -10,8 +10,8 @@ from typing import Any
 import click
 
 from dynamo.cli.completion import complete_member
-from dynamo.cli.failure import NOT_THERE, WARN, Failure
-from dynamo.cli.health import change_text
+from dynamo.cli.failure import NOT_THERE, WARN, WRONG_USE, Failure
+from dynamo.cli.health import change_text, processes_of
 from dynamo.cli.node_client import NodeClient
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import Bar
@@ -139,6 +139,9 @@ def replace(session: Session, name: str) -> None:
     }
     listen = ", ".join(f'{key}: "ADDRESS:{port}"' for key, port in ports.items())
     options = join(["--name", member["name"], "--set", f"node.zone={member['zone']}"])
+    more = f"weight: {member['weight']}"
+    if (count := len(processes_of(member))) > 1:
+        options, more = f"{options} --set node.processes={count}", f"{more}, processes: {count}"
     click.echo(
         f"""\
 An empty node of the same name takes the place of {printable(name)}. It gets its data from the
@@ -153,7 +156,7 @@ command for the new machine. Add this to it:
 
 Otherwise save this on the new machine as node.yaml:
 
-    node: {{name: {quoted["name"]}, zone: {quoted["zone"]}, weight: {member["weight"]}}}
+    node: {{name: {quoted["name"]}, zone: {quoted["zone"]}, {more}}}
     listen: {{{listen}}}
     cluster: {{name: {json.dumps(cluster["cluster"])}, seeds: {json.dumps(seeds[:SEEDS_MAX])}}}
 
@@ -172,6 +175,13 @@ def _find(client: NodeClient, name: str) -> Json:
     for member in members:
         if member["name"] == name:
             return member
+        if any(process["name"] == name for process in processes_of(member)):
+            host = printable(member["name"])
+            raise Failure(
+                f"{printable(name)} is a process of {host}, and only a whole node can be named "
+                f"here. For fewer processes, lower node.processes on {host} and restart it.",
+                WRONG_USE,
+            )
     known = names([member["name"] for member in members])
     raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from typing import Any
 
@@ -14,6 +14,7 @@ from dynamo.cli.health import (
     change_text,
     exit_status,
     find_problems,
+    processes_of,
     state_of,
 )
 from dynamo.cli.room import room_sentences
@@ -29,8 +30,9 @@ HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "KEEPS", "VERSION")
 
 @click.command()
 @click.option("--all", "everybody", is_flag=True, help="List all nodes, also if they are well.")
+@click.option("--processes", is_flag=True, help="List all nodes, and below each its processes.")
 @with_cluster
-def command(session: Session, everybody: bool) -> None:
+def command(session: Session, everybody: bool, processes: bool) -> None:
     """Say if the cluster is well, who is in it, and how much room it has.
 
     COPIES counts the files of which a node has a copy. KEEPS counts the writes that it keeps for
@@ -53,16 +55,7 @@ def command(session: Session, everybody: bool) -> None:
     click.echo(f"{printable(cluster['cluster'])}: {news}")
     now = parsedate_to_datetime(answer.headers["Date"]).timestamp()
     away = {name: now - since for name, since in away_since(problems).items()}
-    states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
-    well = [member for member in members if states[member["name"]] == "well"]
-    hidden = not everybody and (len(well) > ROWS_MAX or len(well) < len(members))
-    shown = [member for member in members if not hidden or member not in well]
-    if shown:
-        rows = [_row(member, states[member["name"]]) for member in shown]
-        print_table(HEAD, rows, right="DISK COPIES KEEPS")
-    if hidden and well:
-        verb = "is" if len(well) == 1 else "are"
-        print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
+    _print_nodes(members, away, everybody or processes, processes)
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
     room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
@@ -74,6 +67,30 @@ def command(session: Session, everybody: bool) -> None:
     if more:
         click.echo(f"`dynamo doctor` has {f'{more} more' if worst else plural(more, 'note')}.")
     click.get_current_context().exit(exit_status(problems))
+
+
+def _print_nodes(
+    members: Sequence[Mapping[str, Any]], away: Mapping[str, float], everybody: bool, in_parts: bool
+) -> None:
+    """Print the table of nodes. `away` has the seconds for which nodes have been away."""
+    states = {m["name"]: state_of(m, away.get(m["name"])) for m in members}
+    well = [member for member in members if states[member["name"]] == "well"]
+    hidden = not everybody and (len(well) > ROWS_MAX or len(well) < len(members))
+    has_processes, rows = any("processes" in member for member in members), []
+    for member in members:
+        if not hidden or states[member["name"]] != "well":
+            count = (str(len(processes_of(member))),) * has_processes
+            rows.append(_row(member, states[member["name"]]) + count)
+        for process in processes_of(member) if in_parts and "processes" in member else ():
+            # The zone and the disk are those of the node.
+            part = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
+            rows.append((*_row(part, state_of(process)), ""))
+    if rows:
+        head = HEAD + ("PROCESSES",) * has_processes
+        print_table(head, rows, right="DISK COPIES KEEPS PROCESSES")
+    if hidden and well:
+        verb = "is" if len(well) == 1 else "are"
+        print_text(f"{names([m['name'] for m in well])} {verb} well (--all lists all nodes)")
 
 
 def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from http.client import HTTPException
-
 import click
 
 from dynamo.cli.failure import NOT_ALLOWED, Failure
-from dynamo.cli.health import belongs, unfinished_work
+from dynamo.cli.health import belongs, processes_of, unfinished_work, why_not_ready
 from dynamo.cli.node_client import NodeAnswer
 from dynamo.cli.quantities import SECONDS
 from dynamo.cli.session import Session, with_cluster
@@ -61,7 +59,7 @@ def command(session: Session, timeout: float) -> None:
 def _look(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str]:
     """Return the state of the cluster, and what it waits for, or "" if all is well.
 
-    `delivered` has the members that have had no hints since all members were there. In a busy
+    `delivered` has the processes that have had no hints since all members were there. In a busy
     cluster there are always some new hints, because an answer was late. Nobody needs to wait for
     them.
     """
@@ -73,28 +71,17 @@ def _look(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str
         if failure.exit_code == NOT_ALLOWED:
             raise  # Time does not change that.
         return None, failure.message
-    if any(belongs(member) and member["liveness"] != "alive" for member in cluster["members"]):
+    processes = [process for member in cluster["members"] for process in processes_of(member)]
+    if any(process["liveness"] != "alive" for process in processes):
         delivered.clear()
     else:
-        delivered.update(member["name"] for member in cluster["members"] if not member["hints"])
+        delivered.update(process["name"] for process in processes if not process["hints"])
     found = unfinished_work(cluster, delivered)
     if found:
         return answer, printable(" ".join(found))
     for member in cluster["members"]:
         if belongs(member):
-            why = _why_not_ready(session, member["api"])
+            why = why_not_ready(session.client_of(member["api"], READY_ANSWER_S))
             if why:
                 return answer, printable(f"{member['name']} is not ready. {why}")
     return answer, ""
-
-
-def _why_not_ready(session: Session, address: str) -> str:
-    """Return why a node does not serve clients yet, or "" if it does."""
-    client = session.client_of(address, READY_ANSWER_S)
-    try:
-        answer = client.look("/readyz")
-    except ConnectionRefusedError:
-        return "It does not run."  # The other members may need seconds to notice.
-    except (OSError, HTTPException):
-        return ""  # Its address may be out of reach from here, while the other members see it.
-    return client.failure(answer).message if answer.status == 503 else ""

@@ -1,0 +1,34 @@
+"""The console shows a host with several processes as one node."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from tests.browser.conftest import Open
+from tests.browser.test_pages import CONTRAST, HOSTILE, no_markup
+from tests.support.made_up_cluster import MadeUpCluster
+
+
+def test_a_host_is_one_node_and_its_page_has_its_processes(show: Open) -> None:
+    cluster = MadeUpCluster(["n1", HOSTILE, "n3"])
+    cluster.split(HOSTILE, 4, away=1)
+    page = show(cluster, width=400)
+    page.wait_for_text("1 of 4 processes away")
+    assert page.js("document.querySelectorAll('.nodes tbody tr, .ring .node').length") == 3 + 3
+    page.js("document.querySelector('.nodes tbody a').click()")
+    page.wait_for_text("each has a part of the copies")
+    lines = page.text("[aria-labelledby=processes-title] tbody").splitlines()
+    assert [line.split()[:2] for line in lines][2:] == [["3", "up"], ["4", "away"]]
+    assert (page.js(CONTRAST), no_markup(page)) == ([], True)
+    assert page.js("document.documentElement.scrollWidth") == 400
+
+
+def test_an_event_that_two_processes_saw_is_shown_once(show: Open) -> None:
+    cluster = MadeUpCluster(3)
+    cluster.happen("returned", "n3", "n3 is back after 4.2 s.", cluster.began)
+    page = show(cluster, "activity")
+    page.wait_for_text("n3 is back")
+    cluster.happen("returned", "n3", "n3 is back after 4.5 s.", cluster.began + timedelta(0, 0.3))
+    cluster.happen("stopped", "n2", "n2 was stopped.")
+    page.wait_for_text("n2 was stopped.")
+    assert page.text().count("n3 is back") == 1

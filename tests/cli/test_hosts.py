@@ -1,0 +1,50 @@
+"""The command shows a host with several processes as one node."""
+
+from __future__ import annotations
+
+from tests.support.fake_store import FakeStore, member, run_command
+
+
+def add_host(store: FakeStore, **second) -> None:
+    processes = [member("n2", objects=10), member("n2/2", objects=20, **second)]
+    store.members.append(member("n2", objects=30, processes=processes))
+
+
+def rows(store: FakeStore, *options: str) -> list[str]:
+    lines = run_command("status", *options, url=store.url).stdout.splitlines()
+    return [" ".join(line.split()) for line in lines[1:]]
+
+
+def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: FakeStore) -> None:
+    add_host(store, liveness="dead")
+    head = "NODE ZONE STATE DISK COPIES KEEPS VERSION PROCESSES"
+    host = "n2 z1 1 of 2 processes away – 30 – – 2"
+    assert rows(store) == [head, host, "n1 is well (--all lists all nodes)"]
+    assert rows(store, "--processes")[2:] == [host, "n2 well – 10 – –", "n2/2 away – 20 – –"]
+
+
+def test_wait_waits_for_every_process(store: FakeStore) -> None:
+    add_host(store, liveness="dead")
+    result = run_command("wait", "--timeout", "3", url=store.url)
+    assert result.exit_code == 1
+    assert "The process n2/2 is away." in result.stderr
+
+
+def test_a_process_cannot_be_taken_out_alone(store: FakeStore) -> None:
+    add_host(store)
+    result = run_command("ring", "remove", "n2/2", "--yes", url=store.url)
+    assert (result.exit_code, store.requests("POST")) == (2, [])
+    assert "lower node.processes on n2" in result.stderr
+
+
+def test_a_replacement_gets_as_many_processes(store: FakeStore) -> None:
+    add_host(store, liveness="dead")
+    store.members[1]["liveness"] = "dead"
+    told = run_command("ring", "replace", "n2", url=store.url).stdout
+    assert "--set node.processes=2" in told
+    assert "weight: 1.0, processes: 2}" in told
+
+
+def test_a_change_of_the_number_of_processes_is_told(store: FakeStore) -> None:
+    store.cluster["change"] = {"joining": [], "leaving": [], "regrouping": ["n1"]}
+    assert rows(store)[-1] == "n1 gets another number of processes."
