@@ -2,7 +2,7 @@
 
 The machine's clock may be hours off. Then the writes of this node would win over newer ones in
 buckets with `conflicts: latest`. It would also accept keys and links that have expired, or refuse
-valid ones. So if most members agree on another time, their time counts.
+valid ones. So if most hosts agree on another time, their time counts.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.cluster.peers import PeerTable, nearest_to_zero
+from dynamo.core.ring.hosts import host_of
 
 TOLERATED_S = 1.0
 """Smaller differences between clocks are not corrected."""
@@ -51,15 +52,19 @@ class AgreedClock:
         self._next_look, self._revision = now + LOOK_S, self.peers.revision
         own, known = self.wall_clock(), self.peers.by_name.values()
         asked = [peer for peer in known if peer.is_running or peer.info is not None]
-        correction = find_correction(peer.clock_ahead(own, now) for peer in asked)
+        # The members of a host have one clock. The latest answer tells it.
+        asked.sort(key=lambda peer: peer.told_time)
+        by_host = {host_of(peer.member.name): peer for peer in asked}
+        by_host.pop(host_of(self.peers.name), None)
+        correction = find_correction(peer.clock_ahead(own, now) for peer in by_host.values())
         self._offset = own + correction - now
 
 
 def find_correction(ahead: Iterable[float]) -> float:
     """Return what to add to this node's clock, so that it agrees with most members.
 
-    `ahead` says by how many seconds the clock of each other member is ahead. The result is 0 unless
-    more than half of all members, with this node, are off in the same direction.
+    `ahead` says by how many seconds the clock of each other host is ahead. The result is 0 unless
+    more than half of all hosts, with this one, are off in the same direction.
     """
     offsets = sorted((0.0, *ahead))
     low, high = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]

@@ -18,7 +18,7 @@ layout alone, on which the members agree (`dynamo.cluster.layout.service`). Thes
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
@@ -28,6 +28,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.cluster.actor_allocation import ActorAllocator
 from dynamo.cluster.gossip import GossipProtocol, MemberEvent, log_notice
 from dynamo.cluster.gossip_transport import TcpFallback
+from dynamo.cluster.layout.host_processes import HostProcesses
 from dynamo.cluster.layout.service import LayoutService
 from dynamo.cluster.layout.trackers import FOLLOW_S
 from dynamo.cluster.own_standing import REFRESH_S, OwnStanding
@@ -40,6 +41,7 @@ from dynamo.core.events.happenings import Tell, tell_nobody
 from dynamo.core.events.stories import MemberStory
 from dynamo.core.layout.layout import Layout
 from dynamo.core.phrases import spoken_names
+from dynamo.core.ring.hosts import host_of, is_first
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.swim.effects import (
     ExchangeState,
@@ -51,7 +53,7 @@ from dynamo.core.swim.effects import (
     Reminded,
 )
 from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.swim.member import Liveness, MemberRecord
+from dynamo.core.swim.member import Liveness, MemberRecord, with_invited
 from dynamo.core.swim.messages import State
 from dynamo.core.swim.probing import Outcome
 from dynamo.core.swim.standing import Standing
@@ -90,10 +92,17 @@ class Membership:
     in another thread if the node has one. `on_left()` is called when this node has left the ring
     for good. `on_twin(address)` is called with an address where another process may run on a copy
     of this data directory. `tell(happening)` tells people that a member went away or came back.
+    `processes` is the number of members that this node's host is configured for.
     """
+
+    has_handed_over = False
+    """True if this node is out of the ring, and the others surely have all its data."""
 
     is_disk_failing = False
     """True if this node's disk is full or fails. The self-check sets it."""
+
+    _trouble = _contended = _why_fewer = ""
+    _began = _stopped = _is_alone = _is_out = False
 
     _is_reached = False
     """True once a question has arrived at this node's TCP port."""
@@ -123,6 +132,7 @@ class Membership:
         on_left: Callable[[], object],
         on_twin: Callable[[str], object],
         tell: Tell = tell_nobody,
+        processes: int = 1,
     ) -> None:
         me = about_me()
         self.name, self.protocol = me.name, protocol
@@ -135,8 +145,6 @@ class Membership:
         self._ring_watchers: list[Callable[[], None]] = []
         self._on_left, self._on_twin = on_left, on_twin
         self.rollback: RollbackDetector | None = None
-        self._trouble = self._contended = ""
-        self._began = self._stopped = self._is_alone = self._is_out = False
         placed = RingMember(me.name, me.zone, me.weight)
         none = Ring((), me.partitions, copies)
         self.layouts = LayoutService(placed, none, layout_store, grace, rng, clock, self, aside)
@@ -151,6 +159,7 @@ class Membership:
         )
         self.peers = self._make_peers(timeout)
         self.own = OwnStanding(me.name, self.peers, clock, timeout)
+        self.processes = HostProcesses(placed, processes, self.peers, protocol, clock)
 
     def _make_peers(self, timeout: float) -> PeerTable:
         peers = PeerTable(
@@ -238,6 +247,11 @@ class Membership:
             return why
         if self._contended and not self._swim.joined:
             return self._contended
+        if not (is_first(self.name) or self._swim.joined or self.layout.version):
+            return (
+                f"This process waits until {host_of(self.name)} has found its cluster, and all "
+                "members run this release."
+            )
         if why := self._actors.fault.why:
             return f"{self.name} cannot store its own state, so it cannot join. {why}"
         if self._began and not self.layout.version:
@@ -252,6 +266,10 @@ class Membership:
                 )
             return "No cluster exists yet. The live node whose name comes first will found it."
         return self.peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
+
+    def why_fewer_processes(self) -> str:
+        """Return why the ring lacks processes of this host, or "". Only its first member knows."""
+        return self.processes.why_fewer(self.layout)
 
     def is_healthy(self, name: str) -> bool:
         known = self.peers.by_name.get(name)
@@ -541,8 +559,15 @@ class Membership:
         records = [self.record(name) for name in layout.names() if layout.leaves_by_itself(name)]
         return layout.with_removed(r.name for r in records if r and r.liveness != Liveness.ALIVE)
 
-    def founders(self) -> Sequence[RingMember]:
-        return self.peers.founders(self.layouts.me)
+    def invite_processes(self) -> None:
+        if is_first(self.name) and (self._swim.joined or self.layout.version):
+            me, invited = self._swim.me, self.processes.invited(self.layout)
+            if invited != me.invited:
+                self.update_description(meta=with_invited(me.meta, invited))
+            why = self.why_fewer_processes()
+            if why and why != self._why_fewer:
+                log.warn("{why}", why=why)
+            self._why_fewer = why
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
         return self.peers.joiners(layout)
@@ -556,16 +581,15 @@ class Membership:
         self.peers.use_layout(self.layout)
         self._tell_ring_watchers()
         if out and not self._is_out:
-            self._is_out = True
+            self._is_out, self.has_handed_over = True, has_handed_over
             why = (
                 "because it has left. The other members have all its data."
                 if has_handed_over
                 else "because it left or was removed. Others hold its data. But if it was down "
                 "when it was removed, they lack the files that had no other copy."
             )
-            self._trouble = (
-                f"{self.name} is not in the ring any more, {why} To let it join again, set "
-                "node.data_dir to a new folder."
-            )
+            self._trouble = f"{self.name} is not in the ring any more, {why}"
+            if is_first(self.name):
+                self._trouble += " To let it join again, set node.data_dir to a new folder."
             log.info("{why}", why=self._trouble)
             self._on_left()

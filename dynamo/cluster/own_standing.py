@@ -14,6 +14,7 @@ from dynamo.cluster.peers import RETRY_S, PeerTable
 from dynamo.core.layout.layout import Layout
 from dynamo.core.phrases import spoken_names
 from dynamo.core.quorum import majority
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.swim.effects import Reminded
 from dynamo.core.swim.member import Liveness
 
@@ -54,12 +55,12 @@ class OwnStanding:
     def learnt(self, name: str, layout: Layout) -> None:
         """Note that this node knows what a member knew after the last reminder.
 
-        Most members of the ring have each change, so most members together know all changes.
+        Most hosts of the ring have each change, so most hosts together know all changes.
         """
         if self.reminded_at is not None:
             self._told.add(name)
-            told = sum(m.name == self.name or m.name in self._told for m in layout.members)
-            if not layout.members or told >= majority(len(layout.members)):
+            told = sum(host == self.name or host in self._told for host in layout.hosts)
+            if not layout.members or told >= majority(len(layout.hosts)):
                 self.reminded_at = None
 
     def why_behind(self, layout: Layout) -> str:
@@ -71,10 +72,10 @@ class OwnStanding:
             return ""
         if self.peers.unmet and self.clock.seconds() - self.reminded_at < REFRESH_S * 0.99:
             return ""  # Requests wait for the answers.
-        others = [self.peers.by_name.get(m.name) for m in layout.members if m.name != self.name]
+        others = [self.peers.by_name.get(host) for host in layout.hosts if host != self.name]
         alive = [k for k in others if k is not None and k.member.liveness is Liveness.ALIVE]
         silent = [known for known in alive if known.member.name not in self._told]
-        if not silent or len(alive) + layout.in_ring(self.name) < majority(len(layout.members)):
+        if not silent or len(alive) + (self.name in layout.hosts) < majority(len(layout.hosts)):
             return ""
         where = spoken_names([known.member.address for known in silent])
         why = next((f": {known.failure.rstrip('.')}" for known in silent if known.failure), "")
@@ -93,12 +94,19 @@ class OwnStanding:
 
     @property
     def is_shut_out(self) -> bool:
-        """True if most other members that are up cannot reach this node."""
-        count = len(self.complainers())
-        return count > 0 and 2 * count > sum(k.is_running for k in self.peers.by_name.values())
+        """True if most other hosts that are up cannot reach this node."""
+        return self._are_most_hosts(self.complainers())
 
     @property
     def is_shut_in(self) -> bool:
-        """True if this node cannot reach most other members that are up."""
-        count = len(self.peers.unreachable())
-        return count > 0 and 2 * count > sum(k.is_running for k in self.peers.by_name.values())
+        """True if this node cannot reach most other hosts that are up."""
+        return self._are_most_hosts([known.member.name for known in self.peers.unreachable()])
+
+    def _are_most_hosts(self, names: list[str]) -> bool:
+        """Return True if these members run on most of the other hosts that are up."""
+        own = {host_of(self.name)}
+        hosts = set(map(host_of, names)) - own
+        if not hosts:
+            return False
+        running = {host_of(name) for name, known in self.peers.by_name.items() if known.is_running}
+        return 2 * len(hosts) > len(running - own)

@@ -21,6 +21,7 @@ from dynamo.cluster.bucket_exchange import fetch_buckets, send_buckets
 from dynamo.cluster.protocol_versions import ProtocolVersions
 from dynamo.core.layout.layout import NONE, Layout
 from dynamo.core.phrases import spoken_names
+from dynamo.core.ring.hosts import hosts_of, is_first
 from dynamo.core.ring.ring import RingMember
 from dynamo.core.swim.member import Liveness, MemberRecord, Role
 from dynamo.core.swim.standing import Sign, Standing
@@ -122,6 +123,11 @@ class PeerState:
         """True if the member has not yet told the actor under which it writes."""
         return self.info is None or not self.info.actor
 
+    def can_join(self, layout: Layout) -> bool:
+        """Return True if the member has an actor, and uses exactly this layout."""
+        is_named = self.standing.is_greeted and not self.lacks_actor
+        return is_named and self.member.layout == layout.version
+
 
 class PeerTable:
     """The other members by name, with the handshakes between them and this node.
@@ -150,7 +156,7 @@ class PeerTable:
         self._learn = learn
         """Called with a peer and its `NodeInfo`. Takes over the peer's layout if that is later."""
         self._mine, self._protocol = about_me(), protocol
-        self._me = self._mine.name
+        self.name = self._mine.name
         self._clock = clock
         self._buckets = buckets
         self._remote = remote
@@ -310,7 +316,7 @@ class PeerTable:
         asked = [known for known in running if known.standing.is_asked]
         if any(known.info is None or known.problem for known in asked):
             return False
-        if 2 * len(asked) < len(running):
+        if 2 * len(_hosts(asked)) < len(_hosts(running)):
             return False
         best = max((known.info.layout for known in asked if known.info), default=-1)
         return all(
@@ -361,9 +367,9 @@ class PeerTable:
         return ""
 
     def founders(self, me: RingMember) -> list[RingMember]:
-        """Return the nodes that found a cluster together, if it is this node that has to start it.
+        """Return the first members of the hosts that found a cluster, if this node has to start it.
 
-        That is the live node whose name comes first. The others must have an actor and no layout.
+        That is the live host whose name comes first. The others must have an actor and no layout.
         If any of this is not so, the result is empty. It is also empty if this node has heard of a
         cluster whose members are away.
         """
@@ -372,7 +378,7 @@ class PeerTable:
         found = [me]
         for known in self.by_name.values():
             member, said = known.member, known.info
-            if not known.standing.is_asked:
+            if not known.standing.is_asked or not (is_first(member.name) or member.layout):
                 continue
             if said is None or not said.actor or known.problem or said.layout:
                 return []
@@ -390,22 +396,17 @@ class PeerTable:
         ]
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
-        """Return the live members that want to join the ring, and for each whether it can be added
-        now.
+        """Return the first member of each live host that wants to join, and whether it can now.
 
-        A member can be added if it has an actor and uses exactly this layout. A member that was
-        removed is not returned, because it publishes its new role together with the layout that
-        removed it.
+        A member that was removed is not returned, because it publishes its new role together with
+        the layout that removed it.
         """
         return {
-            RingMember(member.name, member.zone, member.weight): (
-                known.standing.is_greeted
-                and not known.lacks_actor
-                and member.layout == layout.version
-            )
+            RingMember(member.name, member.zone, member.weight): known.can_join(layout)
             for known in self.by_name.values()
             if known.standing.is_asked
             and (member := known.member).role is Role.JOINING
+            and is_first(member.name)
             and not known.problem
             and not layout.knows(member.name)
         }
@@ -457,7 +458,7 @@ class PeerTable:
             and (
                 (not known.standing.is_greeted and known.member.role is not Role.JOINING)
                 or not known.asked
-                or bool(known.info is not None and known.info.hints.get(self._me, 0))
+                or bool(known.info is not None and known.info.hints.get(self.name, 0))
             )
         )
 
@@ -536,7 +537,7 @@ class PeerTable:
         """Return what a member says about itself. Raise `PeerBroke` if it does not belong here."""
         began, appeared = self._clock.seconds(), known.appeared
         try:
-            hello = await known.replica.hello(self._timeout, asker=self._me)
+            hello = await known.replica.hello(self._timeout, asker=self.name)
         except PeerUnreachable:
             if known.appeared != appeared:
                 known.doubted_until = 0.0  # The question is from before its return.
@@ -568,7 +569,7 @@ class PeerTable:
         doubt_s = known.doubted_until - self._clock.seconds()
         is_clear = doubt_s <= 0 and known.member.liveness is Liveness.ALIVE
         self._apply(known, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
-        if hello.hints.get(self._me, 0) or known.lacks_actor:
+        if hello.hints.get(self.name, 0) or known.lacks_actor:
             return REASK_S
         if doubt_s > 0:
             return max(doubt_s, SOON_S)
@@ -599,6 +600,10 @@ class PeerTable:
     def _again(self, known: PeerState) -> None:
         if self.by_name.get(known.member.name) is known and known.is_running:
             self.handshake(known)
+
+
+def _hosts(peers: list[PeerState]) -> list[str]:
+    return hosts_of(known.member.name for known in peers)
 
 
 def _stops(known: PeerState) -> bool:

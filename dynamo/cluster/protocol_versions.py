@@ -18,7 +18,13 @@ from dynamo.errors import StorageFault
 from dynamo.log import make_logger
 from dynamo.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
 from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS, UNKNOWN, decode_version
+from dynamo.wire.protocol import (
+    FORWARDED_WRITES,
+    HOSTS_AND_FEEDS,
+    RESERVED_DOTS,
+    UNKNOWN,
+    decode_version,
+)
 
 log = make_logger()
 
@@ -49,15 +55,22 @@ class ProtocolVersions:
 
     @property
     def oldest(self) -> int:
-        """The oldest version that this node accepts of members."""
+        """The oldest version that this node accepts of members, whatever the ring is."""
         return max(self.release[0], self._raised)
+
+    @property
+    def _needed(self) -> int:
+        """The version that members need now, or `UNKNOWN`. A host with several members raises it
+        only while the ring has them."""
+        has_further_members = self._layout().has_further_members
+        return max(self._raised, HOSTS_AND_FEEDS if has_further_members else UNKNOWN)
 
     @property
     def speaks(self) -> tuple[int, int]:
         """The oldest and the newest version that this node tells others."""
         # The release with version 2 takes itself for version 1, and must not find this one too new.
-        is_hidden = self._raised <= RESERVED_DOTS
-        return self.release if is_hidden else (self.oldest, self.release[1])
+        is_hidden = self._needed <= RESERVED_DOTS
+        return self.release if is_hidden else (max(self.oldest, self._needed), self.release[1])
 
     @property
     def has_first_release(self) -> bool:
@@ -83,7 +96,8 @@ class ProtocolVersions:
         layout = self._layout()
         if layout is not self._counted:
             self._counted = layout
-            self._common = min(map(self.version_of, layout.names()), default=UNKNOWN)
+            common = min(map(self.version_of, layout.names()), default=UNKNOWN)
+            self._common = max(common, self._needed)
         return version <= self._common or version <= self._raised
 
     def members_before(self, version: int) -> list[str]:
@@ -109,8 +123,9 @@ class ProtocolVersions:
             self._raised, self._counted = max(self._raised, version), None
 
     def is_refused(self, name: str) -> bool:
-        """Return True if a member is known to be too old since `raise_oldest`."""
-        return self._raised > UNKNOWN and UNKNOWN < self.version_of(name) < self._raised
+        """Return True if a member is known to be too old since `raise_oldest`, or for the ring."""
+        needed = self._needed
+        return needed > UNKNOWN and UNKNOWN < self.version_of(name) < needed
 
     def why_unlike(self, hello: NodeInfo, my_release: str) -> str:
         """Return why this node cannot work with the member that said `hello`, or "" if it can."""
@@ -125,6 +140,11 @@ class ProtocolVersions:
             return (
                 f"{runs}, which would damage data that later releases have written to this "
                 f"cluster; upgrade it to release {my_release}"
+            )
+        if newest < self._needed:
+            return (
+                f"{runs}, which cannot work with hosts that have several processes; upgrade it to "
+                f"release {my_release}, or set node.processes to 1 on all hosts first"
             )
         return ""
 

@@ -606,9 +606,9 @@ class Coordinator:
 
         A write has to reach both rings while the ring changes, so the larger ring limits `n`.
         """
-        members = len(self.view.ring.members)
+        members = len(self.view.ring.hosts)
         if self.view.second_ring is not None and operation in WRITING:
-            members = max(members, len(self.view.second_ring.members))
+            members = max(members, len(self.view.second_ring.hosts))
         return resolve_options(options, bucket.properties, self.defaults, members, operation)
 
     async def _expect(

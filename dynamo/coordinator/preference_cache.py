@@ -19,7 +19,7 @@ class PreferenceCache:
 
     view: ClusterView
     is_isolated: bool = False
-    """True if this node reached fewer than most members when the last list was returned."""
+    """True if this node reached fewer than most hosts when the last list was returned."""
 
     _revision: int = -1
     _known: dict[tuple[int, int, bool], PreferenceList] = attrs.field(factory=dict)
@@ -29,15 +29,15 @@ class PreferenceCache:
     def preference_list(self, bucket_id: bytes, key: bytes, n: int, strict: bool) -> PreferenceList:
         """Return the preference list of a key for `n` copies.
 
-        If the ring has fewer members than that, the list has as many owners as there are members.
+        If the ring has fewer hosts than that, the list has as many owners as there are hosts.
         """
         view, ring = self.view, self.view.ring
         if view.revision != self._revision:
             self._revision = view.revision
             self._known.clear()
             self._by_ranking.clear()
-            healthy = sum(view.is_healthy(member.name) for member in ring.members)
-            self.is_isolated = healthy < majority(len(ring.members))
+            healthy = sum(map(view.is_healthy, ring.hosts))
+            self.is_isolated = healthy < majority(len(ring.hosts))
         case = (ring.partition(bucket_id, key), n, strict)
         found = self._known.get(case)
         if found is None:

@@ -21,6 +21,7 @@ from typing import Any
 import attrs
 import msgspec
 
+from dynamo.core.ring.hosts import is_first
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.sim import node_logs
 from dynamo.sim.clients import requests
@@ -62,10 +63,16 @@ class Cluster:
     of each node, by section, as in `conf/node.yaml`:
 
         Cluster(3, replication={"n": 2})
+
+    With `processes`, each node is a host with so many members: n1, n1/2 and so on. The faults take
+    the name of a host for all its processes, and "n1/1" for the first one alone.
     """
 
-    def __init__(self, size: int = 3, *, seed: int = 1, **settings: dict[str, Any]) -> None:
-        self.world = World(seed, size, settings=settings, write=self._show)
+    def __init__(
+        self, size: int = 3, *, seed: int = 1, processes: int = 1, **settings: dict[str, Any]
+    ) -> None:
+        counts = {f"n{number}": processes for number in range(1, size + 1)}
+        self.world = World(seed, size, settings=settings, write=self._show, processes=counts)
         self._shown = False
         self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
         for name in self.world.names:
@@ -127,26 +134,30 @@ class Cluster:
 
     def kill(self, name: str) -> None:
         """End a node's process, as `kill -9` does."""
-        self.world.kill(name)
+        for member in self._members(name, running=True):
+            self.world.kill(member)
 
     def stop(self, name: str) -> None:
         """Ask a node to stop, as SIGTERM does. Wait until it has stopped, for 60 virtual seconds
         at most."""
-        stopped: list[object] = []
-        self.world.stop(name).addBoth(stopped.append)
-        self.world.schedule.run_while(lambda: not stopped, self.world.schedule.now + 60)
+        stops = [self.world.stop(member) for member in self._members(name, running=True)]
+        end = self.world.schedule.now + 60
+        self.world.schedule.run_while(lambda: not all(stop.called for stop in stops), end)
 
     def start(self, name: str) -> None:
         """Start a node that is down. It still has the data on its disk."""
-        self.world.start(name)
+        for member in self._members(name, running=False):
+            self.world.start(member)
 
     def pause(self, name: str) -> None:
         """Pause a node's process, as SIGSTOP does."""
-        self.world.hosts[name].machine.pause()
+        for member in self._members(name):
+            self.world.hosts[member].machine.pause()
 
     def resume(self, name: str) -> None:
         """Let a paused process go on."""
-        self.world.hosts[name].machine.resume()
+        for member in self._members(name):
+            self.world.hosts[member].machine.resume()
 
     def cut(self, *names: str) -> None:
         """Cut the links between these nodes and all others. Clients still reach every node."""
@@ -173,9 +184,16 @@ class Cluster:
         if self._shown:
             print(line.rstrip("\n"))
 
+    def _members(self, name: str, running: bool | None = None) -> list[str]:
+        """Return the processes that a name stands for. `running` keeps only those that run, or
+        only those that do not."""
+        world = self.world
+        names = world.processes_of(name) if is_first(name) else [name.removesuffix("/1")]
+        return [n for n in names if running in (None, world.hosts[n].node is not None)]
+
     def _paths(self, names: Iterable[str]) -> list[Any]:
         ip = {name: host.machine.ip for name, host in self.world.hosts.items()}
-        some, every = [ip[name] for name in names], list(ip.values())
+        some, every = [ip[n] for name in names for n in self._members(name)], list(ip.values())
         # If these are all nodes, take the links among them.
         others = [address for address in every if address not in some] or every
         network = self.world.network

@@ -21,12 +21,14 @@ from random import Random
 from typing import Any, TypeVar
 
 from blake3 import blake3
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.config import Config, build
 from dynamo.coordinator.requests import Defaults, RequestOptions, Upload
 from dynamo.core.layout.layout import Layout
+from dynamo.core.ring.hosts import host_of, index_of, member_name
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.swim.member import Liveness as SwimLiveness
 from dynamo.core.versions.bucket import Bucket, BucketProperties
@@ -90,17 +92,28 @@ def body_of(size: int) -> bytes:
 class TestCluster:
     """Nodes named n1, n2, ... and the bucket "b", which all of them know.
 
-    `n` is the number of copies, and `properties` are those of the bucket.
+    `n` is the number of copies, and `properties` are those of the bucket. With `processes`, each
+    host has so many members: n1, n1/2 and so on.
     """
 
     __test__ = False
     gossips = False
     """True if the nodes find each other by gossip."""
+    processes = 1
+    """The setting `node.processes` of nodes that start."""
 
     def __init__(
-        self, size: int = 3, *, n: int = 3, seed: int = 0, partitions: int = 64, **properties: Any
+        self,
+        size: int = 3,
+        *,
+        n: int = 3,
+        seed: int = 0,
+        partitions: int = 64,
+        processes: int = 1,
+        **properties: Any,
     ) -> None:
-        names = [f"n{i}" for i in range(1, size + 1)]
+        names = [member_name(f"n{i}", k) for i in range(1, size + 1) for k in range(processes)]
+        self.processes = processes
         self._set_up(seed, partitions, n, names)
         self.ring = ring_of(tuple(names), partitions, n)
         for name in self.names:
@@ -166,14 +179,14 @@ class TestCluster:
         node.build()
 
     def address(self, name: str) -> str:
-        return f"10.0.0.{int(name[1:])}:{CLUSTER_PORT}"
+        return f"10.{index_of(name)}.0.{int(host_of(name)[1:])}:{CLUSTER_PORT}"
 
     def _config(
         self, name: str, address: str, seeds: tuple[str, ...], settings: dict[str, Any]
     ) -> Config:
         ip = address.partition(":")[0]
         sections: dict[str, Any] = {
-            "node": {"name": name, "data_dir": "/disk"},
+            "node": {"name": host_of(name), "data_dir": "/disk", "processes": self.processes},
             "listen": {
                 "api": f"{ip}:{API_PORT}",
                 "s3": f"{ip}:{S3_PORT}",
@@ -193,7 +206,8 @@ class TestCluster:
         for section, given in settings.items():
             is_section = isinstance(given, dict)
             sections[section] = {**sections.get(section, {}), **given} if is_section else given
-        return build({"access": "open", **sections})
+        config = build({"access": "open", **sections})
+        return replace(config, node=replace(config.node, name=name)) if index_of(name) else config
 
     def restart(self, name: str) -> TestNode:
         """Kill a process and start a new one on its disk. Uncommitted writes are lost."""

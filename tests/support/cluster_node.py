@@ -202,6 +202,9 @@ class ScriptedView:
     def why_not_joined(self) -> str:
         return "" if self.joined else "Waiting for the seeds."
 
+    def why_fewer_processes(self) -> str:
+        return ""
+
     def is_healthy(self, name: str) -> bool:
         return self.believed.get(name, "alive") == "alive"
 

@@ -1,4 +1,4 @@
-"""The changes of the ring that operators ask for: a node leaves, or a dead one is removed.
+"""The changes of the ring that operators ask for: a host leaves, or a dead one is removed.
 
 A request applies to the member's place in the ring at the time of the request. If others change
 that place first, nothing happens. So a request that arrives late or twice undoes nothing.
@@ -13,7 +13,15 @@ import attrs
 
 from dynamo.cluster.layout.service import LayoutService, Make
 from dynamo.core.layout.change_plan import refusal_reason
-from dynamo.core.layout.layout import Layout, keeps_majorities, with_member, without
+from dynamo.core.layout.layout import (
+    Layout,
+    count_hosts,
+    keeps_majorities,
+    on_host,
+    with_member,
+    without,
+)
+from dynamo.core.ring.hosts import host_of
 from dynamo.errors import Refused
 from dynamo.interfaces import Liveness
 
@@ -47,24 +55,25 @@ class RingChanges:
         self.layouts.report_synced(version)
 
     async def leave(self, *, force: bool = False) -> Layout:
-        return await self._take_out("leave", self.layouts.me.name, force)
+        return await self._take_out("leave", host_of(self.layouts.me.name), force)
 
     async def remove(self, name: str, *, force: bool = False) -> Layout:
         return await self._take_out("remove", name, force)
 
     async def cancel_leave(self) -> Layout:
-        me = self.layouts.me
+        host = host_of(self.layouts.me.name)
 
         def make(base: Layout) -> Layout | None:
-            if base.stage == "going" or not base.in_ring(me.name):
+            if base.stage == "going" or not base.in_ring(host):
                 raise Refused(
                     "change_under_way",
-                    f"{me.name} has handed over all its data, so its leave cannot be cancelled. "
+                    f"{host} has handed over all its data, so its leave cannot be cancelled. "
                     "It can join again with an empty data_dir.",
                 )
-            return base.change(with_member(base.next_members, me))
+            own = on_host(base.next_members, host) or on_host(base.members, host)
+            return base.change(with_member(base.next_members, *own))
 
-        return await self.layouts.propose(self._as_it_was(me.name, make), PATIENCE_S)
+        return await self.layouts.propose(self._as_it_was(host, make), PATIENCE_S)
 
     async def _take_out(self, kind: Literal["leave", "remove"], name: str, force: bool) -> Layout:
         def make(base: Layout) -> Layout | None:
@@ -77,7 +86,9 @@ class RingChanges:
             if why is not None:
                 raise why
             staying = without(base.next_members, name)
-            if not keeps_majorities(min(copies, len(base.members)), min(copies, len(staying))):
+            if not keeps_majorities(
+                min(copies, len(base.hosts)), min(copies, count_hosts(staying))
+            ):
                 raise Refused("change_under_way", _too_many_leave(name, base))
             return base.change(staying, removed=name if kind == "remove" else "")
 
@@ -108,7 +119,7 @@ class RingChanges:
 
 def _too_many_leave(name: str, layout: Layout) -> str:
     """Return why a member cannot be taken out while others leave."""
-    others = [f"`dynamo ring cancel {n}`" for n in layout.names() if layout.leaves_by_itself(n)]
+    others = [f"`dynamo ring cancel {n}`" for n in layout.hosts if layout.leaves_by_itself(n)]
     # They may wait for this very member.
     stay = f" Or let them stay first: {', '.join(others)}." if others else ""
     return (

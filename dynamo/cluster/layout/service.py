@@ -4,12 +4,12 @@
 proposes a new layout for these reasons:
 
 - to found a cluster, together with other nodes that have none;
-- to join the ring, or to change this node's zone or weight in it;
+- to join the ring, or to change the zone, the weight or the processes of this node's host in it;
 - to take the next step of a change that is under way, as soon as all members are ready.
 
-The next step is proposed by the live member of the ring whose name comes first. If it does not do
-so in time, the second one does. `dynamo.core.layout.layout` explains the steps and what each one
-needs.
+Only the first member of a host does so. The next step is proposed by the live host of the ring
+whose name comes first. If it does not do so in time, the second one does.
+`dynamo.core.layout.layout` explains the steps and what each one needs.
 """
 
 from __future__ import annotations
@@ -23,12 +23,14 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 
+from dynamo.cluster.layout.host_processes import HostProcesses
 from dynamo.cluster.layout.proposer import BACKOFF_S, Proposer
 from dynamo.cluster.layout.ring_cache import RingCache
 from dynamo.cluster.layout.trackers import FOLLOW_S, LocalProgress, TrackerHost, UpdateTrackers
 from dynamo.core.barriers import GracePeriods
-from dynamo.core.layout.layout import BIRTH_BITS, NONE, Layout, with_member
+from dynamo.core.layout.layout import BIRTH_BITS, NONE, Layout, count_hosts, on_host, with_member
 from dynamo.core.layout.paxos import AcceptorState, decided_alone
+from dynamo.core.ring.hosts import is_first
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.swim.member import Role
 from dynamo.errors import DynamoError, NotReady
@@ -68,6 +70,8 @@ log = make_logger()
 class LayoutHost(TrackerHost, Protocol):
     """The knowledge about the members that the layout service needs."""
 
+    processes: HostProcesses
+
     def replica(self, name: str) -> Replica:
         """Return a member's replica. For this node's name it is the local one."""
 
@@ -80,12 +84,11 @@ class LayoutHost(TrackerHost, Protocol):
     def complete_layout(self, layout: Layout) -> Layout:
         """Return a decided layout with what members of an older release have dropped of it."""
 
-    def founders(self) -> Sequence[RingMember]:
-        """Return the nodes that found a cluster together, or () if this node must not start
-        that."""
+    def invite_processes(self) -> None:
+        """Tell by gossip how many processes of this node's host may take part."""
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
-        """Return the other nodes that want to join, and for each whether it can be added now."""
+        """Return the other hosts that want to join, and for each whether it can be added now."""
 
     def update_description(self, **changes: Any) -> None:
         """Change what this node publishes about itself by gossip."""
@@ -427,10 +430,15 @@ class LayoutService:
     def _tick(self) -> None:
         if self._stopped or self._layout_store.out:
             return
+        if self._host.processes.is_unwanted(self.layout):
+            self.stop()
+            self._host.layout_changed(True, True)
+            return
         self._poked = False
         self._timer = self._clock.callLater(TICK_S, self._tick)
         self.trackers.follow(self.layout, self._clock.seconds())
         self.advance_progress()
+        self._host.invite_processes()
         self.trackers.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
             self._busy = True
@@ -459,6 +467,8 @@ class LayoutService:
             self.min_layout = layout.version
         named = self._layout_store.node_state.actor != ""
         role = Role.ACTIVE if named and layout.in_ring(self.me.name) else Role.JOINING
+        if layout.version and not (is_first(self.me.name) or layout.knows(self.me.name)):
+            role = Role.ACTIVE  # Otherwise a joiner of an earlier release would add it as a host.
         # A removed member says that it leaves. Otherwise others would add it again.
         role = Role.LEAVING if self._layout_store.out else role
         self._host.update_description(
@@ -468,15 +478,18 @@ class LayoutService:
     def _wanted(self) -> Make | None:
         """Return the change that this node has to propose now, or None."""
         layout, me = self.layout, self.me
+        if not is_first(me.name):
+            return None
         if not layout.version:
-            founders = self._host.founders()
+            founders = self._host.processes.founders()
             return (
                 (lambda base: _found(base, founders, self._birth, self._key)) if founders else None
             )
-        mine = [m for m in layout.next_members if m.name == me.name]
+        mine = on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.
         leaving = layout.in_ring(me.name) and not mine and not self._is_replacement
-        if layout.stage != "going" and not leaving and mine != [me]:
+        own = mine if leaving else self._host.processes.own_members(layout)
+        if layout.stage != "going" and set(own) != set(mine):
             may = self._may_ask_now(layout) and (layout.knows(me.name) or self._host.is_reached())
             return (lambda base: self._place(base, layout.version)) if may else None
         if layout.stage == "steady":
@@ -500,13 +513,14 @@ class LayoutService:
         return base.switch_reads() if base.stage == "coming" else base.finish()
 
     def _place(self, base: Layout, version: int) -> Layout | None:
-        """Return the layout that adds this node as it is configured, and all others that want to
+        """Return the layout that has this host as it is configured, and all others that want to
         join."""
-        if base.version != version:
+        processes = self._host.processes
+        if base.version != version or not (own := processes.own_members(base)):
             return None
-        members = with_member(base.next_members, self.me)
-        for joiner, ready in self._host.joiners(base).items():
-            members = with_member(members, joiner) if ready else members
+        members = base.next_members
+        for host in (own, *processes.joiners(base)):
+            members = with_member(members, *host)
         return base.change(members)
 
     def _may_ask_now(self, layout: Layout) -> bool:
@@ -530,7 +544,7 @@ class LayoutService:
         now, version = self._clock.seconds(), self.layout.version
         if self._ready_since[0] != version:
             self._ready_since = (version, now)
-        there = [m.name for m in self.layout.members if self.is_awaited(m.name)]
+        there = [host for host in self.layout.hosts if self.is_awaited(host)]
         if self.me.name not in there:
             return False
         return now >= self._ready_since[1] + YIELD_S * there.index(self.me.name)
@@ -563,7 +577,7 @@ def _found(base: Layout, founders: Sequence[RingMember], birth: int, key: bytes)
     if base.version:
         return None
     # If two clusters meet that were founded separately, the one with more founders counts.
-    return base.found_cluster(founders, (len(founders) - 1 << BIRTH_BITS) + birth, key)
+    return base.found_cluster(founders, (count_hosts(founders) - 1 << BIRTH_BITS) + birth, key)
 
 
 def _renew(base: Layout, version: int) -> Layout | None:

@@ -17,6 +17,7 @@ from dynamo.core.layout.data_requirements import owners_left_behind, owners_with
 from dynamo.core.layout.layout import Lack, Layout, describe_waiting, missing_step
 from dynamo.core.phrases import spoken_names
 from dynamo.core.quorum import majority
+from dynamo.core.ring.hosts import belongs_to, by_host
 from dynamo.core.ring.ring import Ring
 from dynamo.core.swim.member import MemberRecord
 from dynamo.log import make_logger
@@ -133,9 +134,9 @@ class UpdateTrackers:
         This node's own vote may not count, so either a majority without it or all members are
         needed. A proposal that cannot be decided would only disturb those of others.
         """
-        names = [member.name for member in layout.members if member.name != self._me]
+        names = [name for name in layout.hosts if name != self._me]
         there = sum(self.is_running(name) for name in names)
-        return there == len(names) or there >= majority(len(layout.members))
+        return there == len(names) or there >= majority(len(layout.hosts))
 
     def is_acked_by_all(self, layout: Layout) -> bool:
         """Return True if all live members use this layout."""
@@ -157,10 +158,10 @@ class UpdateTrackers:
         return not self._untaken(layout)
 
     def can_drop_old_ring(self, layout: Layout, gone: str) -> bool:
-        """Return True if the old ring only waits for owners that are down, and `gone` is one of
-        them."""
+        """Return True if the old ring only waits for owners that are down, and the host `gone`
+        has one of them."""
         waits = layout.stage == "going" and self._are_ready(layout)
-        return waits and gone in self.left_behind(layout)
+        return waits and any(belongs_to(name, gone) for name in self.left_behind(layout))
 
     def missing_members(self, layout: Layout) -> list[str]:
         """Return the members that are down or hindered, and without which a change cannot go on."""
@@ -169,8 +170,9 @@ class UpdateTrackers:
     def waits_for(self, layout: Layout) -> list[str]:
         """Return sentences that say why the next step of a change is not taken yet."""
         waits = [
-            " ".join([why.format(spoken_names(names)), *map(self._remedy, sorted(names))])
+            " ".join([why.format(spoken_names(hosts)), *map(self._remedy, hosts.items())])
             for why, names in self._missing(layout).items()
+            if (hosts := by_host(names))
         ]
         if any(map(layout.in_ring, self.missing_members(layout))):
             return waits  # The others may only wait for that owner, so their names would mislead.
@@ -205,12 +207,15 @@ class UpdateTrackers:
             named.update(names)
         return {why: names for why, names in found.items() if names}
 
-    def _remedy(self, name: str) -> str:
-        """Return what an operator can do about a member that a change cannot go on without."""
+    def _remedy(self, missing: tuple[str, tuple[str, ...]]) -> str:
+        """Return what an operator can do about a host, whose `missing` members hold a change up."""
+        host, (name, *_) = missing
+        if not self.is_running(name) and self.is_running(host):
+            return f"Its process {name} is down. The log of {host} says why."
         if not self.is_running(name):
             return (
-                f"{name} is down. Start it again. If it is gone for good, remove it, which loses "
-                f"the files that no other node has: `dynamo ring remove {quote(name)}`."
+                f"{host} is down. Start it again. If it is gone for good, remove it, which loses "
+                f"the files that no other node has: `dynamo ring remove {quote(host)}`."
             )
         return f"{name} is up, but {self._known.hindrance(name)}. `dynamo doctor` says what to do."
 

@@ -3,6 +3,7 @@
 Every member stores the states of all buckets. Once a state was read or published, every later read
 finds this state or a newer one. This is the register of Attiya, Bar-Noy and Dolev ("Sharing Memory
 Robustly in Message-Passing Systems", 1995). It merges states where theirs compares timestamps.
+Only the first member of each host counts towards "most" (`dynamo.core.ring.hosts`).
 
 Clients are mostly served by what a member knows itself. So a change also has to reach the other
 members. One that does not store it at once is reminded, and catches up before it serves again.
@@ -21,6 +22,7 @@ from twisted.internet.task import deferLater
 from dynamo.asking.poll import Poll
 from dynamo.coordinator.first_release import fit_bucket
 from dynamo.core.quorum import JointQuorum, majority
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.bucket import INTENT, Bucket, describe_name
 from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
 from dynamo.interfaces import ClusterView
@@ -138,9 +140,9 @@ class BucketRegister:
         return told.addTimeout(READ_S, self.clock, late)
 
     def ranking(self, name: str) -> list[str]:
-        """Return all members of the ring, in an order that depends on the bucket's name."""
+        """Return the members of the ring that vote, in an order that depends on a bucket's name."""
         ring = self.view.ring
-        return list(ring.ranking(ring.partition(NAMESPACE, name.encode())))
+        return list(map(host_of, ring.ranking(ring.partition(NAMESPACE, name.encode()))))
 
     def _require_time(self, bucket: Bucket, until: float) -> None:
         if self._now() >= until:
@@ -257,17 +259,17 @@ class BucketRegister:
         return not self.view.is_healthy(name) and not self.view.is_doubtful(name)
 
     def _members(self, name: str) -> list[str]:
-        """Return the members of the ring, and while it changes those of the second ring."""
-        beside = () if self.view.second_ring is None else self.view.second_ring.members
-        return list(dict.fromkeys([*self.ranking(name), *(m.name for m in beside)]))
+        """Return the voting members of the ring, and while it changes those of the second ring."""
+        beside = () if self.view.second_ring is None else self.view.second_ring.hosts
+        return list(dict.fromkeys([*self.ranking(name), *beside]))
 
     def _quorums(self) -> JointQuorum:
-        """Return the quorum that is needed: most members of each ring."""
+        """Return the quorum that is needed: most hosts of each ring."""
         rings = [
             self.view.ring,
             *([] if self.view.second_ring is None else [self.view.second_ring]),
         ]
-        groups = [frozenset(m.name for m in ring.members) for ring in rings]
+        groups = [frozenset(ring.hosts) for ring in rings]
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))
 
 

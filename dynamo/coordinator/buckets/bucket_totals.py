@@ -66,7 +66,7 @@ class BucketTotals:
         )
         totals = {}
         for bucket in buckets:
-            copies = min(bucket.properties.n or self.defaults.n, len(ring.members))
+            copies = min(bucket.properties.n or self.defaults.n, len(ring.hosts))
             found = [each.get(bucket.bucket_id, (0, 0)) for each in sizes.values()]
             files, size = sum(f for f, _ in found), sum(s for _, s in found)
             seen = max(copies * share, 1.0)

@@ -315,7 +315,7 @@ class ConditionalWriter:
 
     def _for_reads(self, terms: QuorumOptions) -> QuorumOptions:
         """Return the options of a write as those for a read of a majority."""
-        n = min(terms.copies, len(self.writer.replication.view.ring.members))
+        n = min(terms.copies, len(self.writer.replication.view.ring.hosts))
         return attrs.evolve(terms, n=n, kept=n, r=majority(n))
 
 

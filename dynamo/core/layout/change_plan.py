@@ -18,7 +18,8 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.core.layout.layout import Layout, with_member, without
+from dynamo.core.layout.layout import Layout, count_hosts, on_host, with_member, without
+from dynamo.core.ring.hosts import host_of, is_first, member_name
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.errors import NoSuchMember, Refused
 
@@ -31,7 +32,7 @@ NEARLY_THROUGH = "The last change of the ring is almost finished. Try again when
 
 
 class RingChange(msgspec.Struct, frozen=True):
-    """A change of the ring that concerns one member."""
+    """A change of the ring that concerns one host, with all its members."""
 
     kind: Kind
     name: str
@@ -41,6 +42,9 @@ class RingChange(msgspec.Struct, frozen=True):
 
     weight: float | None = None
     """The member's new weight. None works as for `zone`."""
+
+    processes: int = 1
+    """The members of a host that joins."""
 
 
 class Held(msgspec.Struct, frozen=True):
@@ -120,14 +124,15 @@ def members_after(change: RingChange, layout: Layout, joiner: RingMember) -> tup
     if change.kind == "join":
         if any(m.name == change.name for m in members):
             raise Refused("already_member", f"{change.name} is in the ring already.")
-        return with_member(members, _changed(joiner, change))
+        names = [member_name(change.name, index) for index in range(change.processes)]
+        own = [msgspec.structs.replace(joiner, name=name) for name in names]
+        return with_member(members, *[_changed(member, change) for member in own])
     if change.kind in ("leave", "remove"):
         if not layout.knows(change.name):
             raise NoSuchMember(change.name)
         return without(members, change.name)
-    for member in members:
-        if member.name == change.name:
-            return with_member(members, _changed(member, change))
+    if present := on_host(members, change.name):
+        return with_member(members, *[_changed(member, change) for member in present])
     raise NoSuchMember(change.name)
 
 
@@ -164,7 +169,7 @@ def plan(
             if len(listed) < limit:
                 listed.append(Move(partition, source, target, round(bytes_each)))
     moved, most = takes.total(), max(takes.values(), default=0)
-    copies = after.partitions * min(after.copies, len(after.members))
+    copies = after.partitions * min(after.copies, len(after.hosts))
     # Members copy in parallel, so the one that receives most is the last to finish.
     seconds = most * max(objects_each / rates.objects, bytes_each / rates.bytes)
     return ChangePlan(
@@ -190,22 +195,24 @@ def refusal_reason(
     *,
     force: bool = False,
 ) -> Refused | NoSuchMember | None:
-    """Return why `name` cannot leave now, or why `me` cannot remove it. None if it is allowed.
+    """Return why the host `name` cannot leave now, or why the member `me` cannot remove it.
 
-    `liveness` has the state of each known member. An unknown member counts as dead. `copies_wanted`
-    is N. `force` allows a ring with fewer members than that.
+    The result is None if it is allowed. `liveness` has the state of each known member. An unknown
+    member counts as dead. `copies_wanted` is N. `force` allows a ring with fewer hosts than that.
     """
     if not layout.knows(name):
         return NoSuchMember(name)
-    here = liveness.get(name, "dead") in HERE
+    here = any(liveness.get(member, "dead") in HERE for member in layout.members_of(name))
     staying = without(layout.next_members, name)
-    few = len(staying) < copies_wanted and not force and staying != layout.next_members
+    left = count_hosts(staying)
+    few = left < copies_wanted and not force and staying != layout.next_members
     for holds, code, why in (
+        (not is_first(name), "not_a_host", _only_a_process(name)),
         (layout.stage == "going", "change_under_way", NEARLY_THROUGH),
-        *_state_reasons(kind, name, here, me),
+        *_state_reasons(kind, name, here, host_of(me)),
         *_progress_reasons(kind, name, layout),
         (not staying, "last_member", _last(kind, name)),
-        (few, "too_few_members", _too_few(kind, name, len(staying), copies_wanted)),
+        (few, "too_few_members", _too_few(kind, name, left, copies_wanted)),
     ):
         if holds:
             return Refused(code, why)
@@ -277,6 +284,14 @@ def _progress_reasons(kind: str, name: str, layout: Layout) -> Iterator[Reason]:
     )
 
 
+def _only_a_process(name: str) -> str:
+    host = host_of(name)
+    return (
+        f"{name} is one process of {host}. Name the whole host. To have fewer processes, lower "
+        f"node.processes on {host} and restart it."
+    )
+
+
 def _last(kind: str, name: str) -> str:
     if kind == "leave":
         return f"{name} is the last member. All data would be lost."
@@ -300,7 +315,7 @@ def _too_few(kind: str, name: str, left: int, copies: int) -> str:
 
 def _owners(ring: Ring, partition: int) -> tuple[str, ...]:
     # Asking for more owners than exist would fill the ring's cache, and this may run in a thread.
-    return ring.owners(partition, min(ring.copies, len(ring.members)))
+    return ring.owners(partition, min(ring.copies, len(ring.hosts)))
 
 
 def _transfers(
@@ -308,17 +323,17 @@ def _transfers(
 ) -> Iterator[tuple[str | None, str]]:
     """Yield (source, target) for each new owner of a partition.
 
-    The source is a live owner that gives up its copy, if there is one. Otherwise it is the first
-    live owner, which differs between partitions.
+    The source is a live owner on the same host, or else one that gives up its copy. Otherwise it
+    is the first live owner, which differs between partitions.
     """
     targets = [name for name in new if name not in old]
     if not targets:
         return
     there = [name for name in old if name in alive]
-    sources = [name for name in there if name not in new]
-    for number, target in enumerate(targets):
-        source = sources[number] if number < len(sources) else next(iter(there), None)
-        yield source, target
+    on_hosts, hosts = {host_of(name): name for name in there}, set(map(host_of, new))
+    sources = (name for name in there if host_of(name) not in hosts)
+    for target in targets:
+        yield on_hosts.get(host_of(target)) or next(sources, there[0] if there else None), target
 
 
 def _copy_size(ring: Ring, held: Mapping[str, Held]) -> tuple[float, float]:

@@ -25,6 +25,7 @@ import msgspec
 
 from dynamo.core.quorum import majority
 from dynamo.core.repair.progress import Pair, Progress
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.ring.ring import Ring
 
 MOVING_MAX = 32
@@ -171,5 +172,7 @@ def pull_requirements(
         if short:
             waiting.setdefault(partition, set()).update(absent)
         wanted = [o for o in owners if o in sources or (short and o in absent)]
+        # What comes from an owner on the same host need not cross the network.
+        wanted.sort(key=lambda owner: host_of(owner) != host_of(me))
         pairs.extend([(partition, owner, copies) for owner in wanted if owner != me])
     return PullRequirements(tuple(pairs), {p: tuple(sorted(names)) for p, names in waiting.items()})

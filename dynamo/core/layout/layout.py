@@ -27,6 +27,7 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.core.ring.hosts import belongs_to, by_host, host_of, hosts_of, is_first
 from dynamo.core.ring.ring import RingMember
 
 BIRTH_BITS = 48
@@ -119,6 +120,20 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return the names of all members of both rings, sorted."""
         return self._sorted_names
 
+    @cached_property
+    def hosts(self) -> tuple[str, ...]:
+        """The hosts of the ring that reads use, sorted. The members with these names vote."""
+        return tuple(sorted(hosts_of(self._names[0])))
+
+    def members_of(self, host: str) -> tuple[str, ...]:
+        """Return the names of a host's members in both rings, by index."""
+        return self._by_host.get(host, ())
+
+    @cached_property
+    def has_further_members(self) -> bool:
+        """True if a host has several members. Releases before 0.3.0 would take them for hosts."""
+        return not all(map(is_first, self.names()))
+
     def continues(self, earlier: Layout) -> bool:
         """Return True if the ring of an earlier layout has become the ring of this one.
 
@@ -136,17 +151,17 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
         An unfinished change is replaced. If `members` is the present ring, the change is cancelled.
         This is not possible while the old ring is draining, which ends soon by itself. `removed` is
-        a member that is not in `members` because it is gone for good.
+        a host that is not in `members` because it is gone for good.
         """
         wanted = _sorted(members)
         assert self.stage != "going", "the old ring has to drain before the next change"
         leaving = self._names[0] - {member.name for member in wanted}
-        gone = tuple(sorted(leaving & {*self.removed, removed}))
+        gone = tuple(sorted(leaving & {*self.removed, *self.members_of(removed)}))
         if wanted == self.next_members and gone == self.removed:
             return None
         if wanted == self.members:
             return self._successor(members=wanted)
-        if len(self.members) == 2 and removed in gone:
+        if len(self.hosts) == 2 and removed in gone:
             return self._go_on_alone(removed, wanted)
         return self._successor(members=self.members, second=wanted, coming=True, removed=gone)
 
@@ -184,7 +199,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(self, second_members=(), removed=())
 
     def _go_on_alone(self, gone: str, wanted: tuple[RingMember, ...]) -> Layout:
-        """Return the layout in which one of two members is the whole ring, because the other one is
+        """Return the layout in which one of two hosts is the whole ring, because the other one is
         gone for good. If `wanted` has more members, they are pending.
 
         The member has decided this alone. If that was wrong, the other one may have done the same.
@@ -217,6 +232,10 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def _sorted_names(self) -> tuple[str, ...]:
         return tuple(sorted(self._names[0] | self._names[1]))
+
+    @cached_property
+    def _by_host(self) -> dict[str, tuple[str, ...]]:
+        return by_host(self.names())
 
     def _successor(
         self,
@@ -261,14 +280,24 @@ def keeps_majorities(before: int, after: int) -> bool:
     return (before - 1) // 2 <= after // 2
 
 
-def with_member(members: Iterable[RingMember], member: RingMember) -> tuple[RingMember, ...]:
-    """Return the ring with this member. It replaces a member of the same name."""
-    return (*(m for m in members if m.name != member.name), member)
+def with_member(members: Iterable[RingMember], *own: RingMember) -> tuple[RingMember, ...]:
+    """Return the ring with these members of one host. They replace all that the host had."""
+    return (*without(members, host_of(own[0].name)), *own)
+
+
+def on_host(members: Iterable[RingMember], host: str) -> tuple[RingMember, ...]:
+    """Return those members of a ring that run on a host."""
+    return tuple(m for m in members if host_of(m.name) == host)
 
 
 def without(members: Iterable[RingMember], name: str) -> tuple[RingMember, ...]:
-    """Return the ring without this member."""
-    return tuple(m for m in members if m.name != name)
+    """Return the ring without a member. If `name` is a host, leave out all its members."""
+    return tuple(m for m in members if not belongs_to(m.name, name))
+
+
+def count_hosts(members: Iterable[RingMember]) -> int:
+    """Return the number of hosts in a ring. A key has at most that many owners."""
+    return len(hosts_of(m.name for m in members))
 
 
 def _sorted(members: Iterable[RingMember]) -> tuple[RingMember, ...]:
@@ -313,9 +342,9 @@ def describe_waiting(layout: Layout, lacks: Iterable[tuple[str, Lack]]) -> list[
             names[lack].append(name)
     found = []
     if names["use"]:
-        behind = ", ".join(names["use"])
+        behind = ", ".join(hosts_of(names["use"]))
         found.append(f"Not yet using layout {layout.version}: {behind}. {FOLLOWING}")
     if names["data"]:
-        who = ", ".join(names["data"])
+        who = ", ".join(hosts_of(names["data"]))
         found.append(f"Still copying data that they will own, or handing over hints: {who}.")
     return found

@@ -22,6 +22,7 @@ import attrs
 import msgspec
 
 from dynamo.core.layout.layout import Layout
+from dynamo.core.ring.hosts import host_of
 
 Ballot = tuple[int, str]
 """A round number, and the name of the proposer."""
@@ -167,17 +168,18 @@ class LayoutProposal:
 def acceptors(layout: Layout, value: Layout, proposer: str) -> tuple[frozenset[str], int]:
     """Return the members that decide the layout after `layout`, and how many votes it takes.
 
-    A majority of the ring's members is needed. The first layout is decided by its own members.
+    The first member of each host votes, and a majority of them is needed. The first layout is
+    decided by its own members.
 
-    In a ring of two, either member can remove the other alone, because its operator says that the
-    other will not come back. But a member that leaves needs the vote of the other. Otherwise both
+    In a ring of two, either host can remove the other alone, because its operator says that the
+    other will not come back. But a host that leaves needs the vote of the other. Otherwise both
     could leave at once, each by a layout of its own.
     """
     ring = layout if layout.version else value
-    names = frozenset(m.name for m in ring.members)
+    names = frozenset(ring.hosts)
     left = names & {m.name for m in value.next_members}
-    # The proposer removes the only other member.
-    if len(names) == 2 and left == {proposer}:
+    # The proposer removes the only other host.
+    if len(names) == 2 and left == {host_of(proposer)}:
         names = left
     return names, len(names) // 2 + 1
 

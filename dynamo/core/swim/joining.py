@@ -8,12 +8,17 @@ it lasted.
 
 A lost member is dead or was stopped. A stopped member may come back with an empty disk while all
 its seeds are down. Then it cannot find the cluster, so the cluster has to find it.
+
+The further processes of a host have only its first member as their seed. They wait until that one
+invites them (`MemberRecord.invited`). So they never take each other for the cluster, and members of
+an earlier release never see them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from dynamo.core.ring.hosts import host_of, index_of, is_first
 from dynamo.core.swim.dissemination import Disseminator
 from dynamo.core.swim.effects import ExchangeState, OperatorNotice
 from dynamo.core.swim.introductions import Introductions
@@ -129,8 +134,8 @@ class Joiner:
             local.effects.append(ExchangeState(address))
         local.timers.set(SEEK, local.now + self._wait * local.rng.uniform(0.75, 1))
         # While another node holds this node's name, ask often, to notice soon when that node has
-        # gone.
-        if not self._claims.contested:
+        # gone. To ask the first member of the own host costs nothing.
+        if not self._claims.contested and is_first(local.me.name):
             self._wait = min(2 * self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
 
     def exchanged(self, remote: State, asked: str | None) -> None:
@@ -154,6 +159,8 @@ class Joiner:
                 self._seeds.pop(asked, None)
                 self._found_if_alone()
             return
+        if _is_uninvited(local.origin, remote.members) or _is_uninvited(remote.origin, [local.me]):
+            return
         # Without a secret, the peer's word about the holder of the name may not count yet.
         named = any(m.name == local.me.name and m.is_running for m in remote.members)
         self._claims.contested = self._claims.contested and named
@@ -165,7 +172,12 @@ class Joiner:
     def exchange(self) -> None:
         """Start a full exchange with a random live member."""
         local = self._local
-        base = local.settings.exchange_interval * exchange_scale(self._table.running)
+        running = self._table.running
+        scale = exchange_scale(running)
+        if not is_first(local.me.name):
+            # A state grows with the processes of all hosts, but the cost of each must not.
+            scale = max(scale, 2 * running // self._table.hosts_running(local.me.name))
+        base = local.settings.exchange_interval * scale
         local.timers.set(EXCHANGE, local.now + base * local.rng.uniform(0.9, 1.1))
         for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
             self._ask(entry)
@@ -293,7 +305,15 @@ class Joiner:
         Members that left for good do not count, because they never come back.
         """
         is_alone = all(entry.member.has_left for entry in self._table)
-        if not self._seeds and not self._remembered and is_alone:
+        if not self._seeds and not self._remembered and is_alone and is_first(self._local.me.name):
             if not self._local.claimed:
                 self._claims.claim()
             self.joined = True
+
+
+def _is_uninvited(node: MemberId, records: Iterable[MemberRecord]) -> bool:
+    """Return True if a node is a new process of a host, whose first member does not invite it."""
+    if node.incarnation or is_first(node.name):
+        return False
+    host, index = host_of(node.name), index_of(node.name)
+    return not any(record.name == host and index < record.invited for record in records)

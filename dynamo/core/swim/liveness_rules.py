@@ -196,8 +196,9 @@ class LivenessRules:
 
     def _begin(self, entry: Entry) -> None:
         local = self._local
+        hosts = self._table.hosts_running(local.me.name)
         running = suspicion.suspect(
-            local.settings, local.now, self._table.running, entry.accuser or local.me.name
+            local.settings, local.now, hosts, entry.accuser or local.me.name
         )
         self._suspicions[entry.member.name] = running
         self._time(entry.member.name, running)

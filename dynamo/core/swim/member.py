@@ -13,6 +13,7 @@ same identity and a higher incarnation. Another process under the same name has 
 from __future__ import annotations
 
 import math
+import re
 from enum import IntEnum
 
 import msgspec
@@ -31,6 +32,9 @@ META_BYTES_MAX = 128
 
 SPEAKS_TLS = b"t"
 """The first byte in the metadata of members that talk to others over TLS."""
+
+_INVITED = re.compile(rb"p(\d{1,4});")
+"""The part of the metadata that tells `MemberRecord.invited`."""
 
 FIXED_BYTES = 80
 """An upper bound for the numbers and headers in an encoded record."""
@@ -86,7 +90,7 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
     weight: float = 1.0
     """Share of the data relative to other members."""
     meta: bytes = b""
-    """Data that the member publishes. Only the first byte has a meaning here (`SPEAKS_TLS`)."""
+    """Data that the member publishes. Only `speaks_tls` and `invited` have a meaning here."""
     layout: int = 0
     """Version of the layout that all requests of this member use (its acked layout)."""
     synced: int = 0
@@ -106,6 +110,12 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
     def speaks_tls(self) -> bool:
         """True if others should talk to the member over TLS."""
         return self.meta.startswith(SPEAKS_TLS)
+
+    @property
+    def invited(self) -> int:
+        """The number of processes that may take part, if this is the first member of their host."""
+        found = _INVITED.search(self.meta)
+        return int(found[1]) if found else 1
 
     @property
     def is_running(self) -> bool:
@@ -150,6 +160,11 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+def with_invited(meta: bytes, count: int) -> bytes:
+    """Return the metadata of a member that invites `count` processes, itself included."""
+    return _INVITED.sub(b"", meta) + (b"p%d;" % count if count > 1 else b"")
 
 
 def is_name(text: str) -> bool:

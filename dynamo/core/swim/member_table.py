@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 
 import attrs
 
+from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.core.swim.member import Liveness, MemberRecord
 
 
@@ -48,6 +49,8 @@ class MemberTable:
         self._order: list[str] = []
         self._next = 0
         self._counts = dict.fromkeys(Liveness, 0)
+        self._running: dict[str, set[str]] = {}
+        """The names of the members that are believed to be up, by host."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -68,6 +71,15 @@ class MemberTable:
         """The number of members believed to be up, this node included."""
         return 1 + self._counts[Liveness.ALIVE] + self._counts[Liveness.SUSPECT]
 
+    def hosts_running(self, me: str) -> int:
+        """Return the number of hosts believed to be up, with that of this node, called `me`."""
+        return len(self._running) + (host_of(me) not in self._running)
+
+    def running_beside(self, name: str) -> list[Entry]:
+        """Return the other members on the host of a member that are believed to be up, by index."""
+        names = sorted(self._running.get(host_of(name), ()), key=index_of)
+        return [self._entries[other] for other in names if other != name]
+
     def put(self, member: MemberRecord, now: float) -> Entry:
         """Store a record. A member with a new name gets a random place in the probe order."""
         entry = self._entries.get(member.name)
@@ -86,6 +98,7 @@ class MemberTable:
                 entry.vouched, entry.blocked = float("-inf"), False
             entry.member = member
         self._counts[member.liveness] += 1
+        self._note_running(member.name, member.is_running)
         return entry
 
     def remove(self, name: str) -> None:
@@ -95,6 +108,16 @@ class MemberTable:
         place = self._order.index(name)
         del self._order[place]
         self._next -= place < self._next
+        self._note_running(name, False)
+
+    def _note_running(self, name: str, is_running: bool) -> None:
+        host = host_of(name)
+        if is_running:
+            self._running.setdefault(host, set()).add(name)
+        elif name in self._running.get(host, ()):
+            self._running[host].remove(name)
+            if not self._running[host]:
+                del self._running[host]
 
     def next_target(self) -> Entry | None:
         """Return the next member to probe, or None if no other member is up."""

@@ -11,6 +11,9 @@ even get the nacks, the fault may be its own.
 A node that hears of a suspicion may probe the suspect at once. On average, twice as many nodes do
 so as confirmations are needed. So a healthy suspect hears of the suspicion sooner, and a dead one
 is confirmed sooner.
+
+The members of a host often fail together. So helpers come from other hosts, and a node that finds
+one member silent probes the others of that host at once.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import Literal
 
 import attrs
 
+from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.core.swim.dissemination import Disseminator
 from dynamo.core.swim.effects import ExchangeState, OperatorNotice, ProbeByStream
 from dynamo.core.swim.liveness_rules import LivenessRules
@@ -111,9 +115,14 @@ class Prober:
 
     def confirm(self, entry: Entry) -> None:
         """Perhaps probe a member that others suspect. The decision is random."""
-        settings = self._local.settings
-        # On average, 2 * `confirmations` members decide to probe the suspect.
-        share = 2 * settings.confirmations / self._table.running
+        settings, me = self._local.settings, self._local.me.name
+        # A host confirms once, so its members divide the suspects among them.
+        beside = [index_of(other.member.name) for other in self._table.running_beside(me)]
+        place = sum(index < index_of(me) for index in beside)
+        if index_of(entry.member.name) % (len(beside) + 1) != place:
+            return
+        # On average, 2 * `confirmations` hosts decide to probe the suspect.
+        share = 2 * settings.confirmations / self._table.hosts_running(me)
         if settings.lifeguard and self._local.rng.random() < share:
             self.probe(entry)
 
@@ -145,10 +154,7 @@ class Prober:
         probe = self._probes[number]
         local, member = self._local, probe.member
         settings = local.settings
-        chosen = self._table.sample(
-            settings.indirect_probes,
-            lambda e: e.member.liveness is Liveness.ALIVE and e.member.name != member.name,
-        )
+        chosen = self._choose_helpers(member.name)
         probe.helpers = frozenset(entry.member.name for entry in chosen)
         probe.missing = set(probe.helpers)
         patience = local.awareness.scale(settings.probe_deadline - settings.probe_timeout)
@@ -164,6 +170,17 @@ class Prober:
             self._post.send(entry.member.address, request, entry)
         if settings.stream_probe and settings.lifeguard:
             local.effects.append(ProbeByStream(member, number))
+
+    def _choose_helpers(self, target: str) -> list[Entry]:
+        """Return helpers from third hosts. If there are too few, add members of this host."""
+        me, count = self._local.me.name, self._local.settings.indirect_probes
+        hosts = (host_of(me), host_of(target))
+        chosen = self._table.sample(
+            count,
+            lambda e: e.member.liveness is Liveness.ALIVE and host_of(e.member.name) not in hosts,
+        )
+        beside = [e for e in self._table.running_beside(me) if e.member.name != target]
+        return [*chosen, *(e for e in beside if e.member.liveness is Liveness.ALIVE)][:count]
 
     def ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it belongs to no probe of this node."""
@@ -221,7 +238,11 @@ class Prober:
             and entry.member.is_running
         ):
             self._local.add_count("probes_failed")
+            is_news = entry.member.liveness is Liveness.ALIVE
             self._verdicts.suspect(entry, refused=probe.refused)
+            for other in self._table.running_beside(entry.member.name) if is_news else ():
+                if other.member.liveness is Liveness.ALIVE:
+                    self.probe_soon(other)
 
     def _by_stream_only(self, probe: Probe) -> None:
         """Exchange the full state over TCP, because datagrams do not reach the member."""

@@ -4,6 +4,8 @@ A suspicion starts with a long time-out. Each independent confirmation shortens 
 logarithmic scale, down to a short one. A member that is itself slow or cut off hears no
 confirmations, so it gives the suspect the most time to refute. If several members suspect the same
 one, it is unlikely that the fault is theirs.
+
+The members of one host share its faults. So they count as one here, also in the size of a cluster.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import math
 
 import attrs
 
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.swim.settings import GossipSettings
 
 
@@ -58,7 +61,7 @@ class Suspicion:
     accuser: str
     """Name of the member that suspected first."""
     confirmers: set[str] = attrs.field(factory=set)
-    """Names of the other members that share the suspicion."""
+    """Names of the other hosts that share the suspicion."""
     refused: bool = False
     """True if the suspect's port refused a connection from this node."""
 
@@ -66,9 +69,10 @@ class Suspicion:
         """Count another accuser. Return False if that changes nothing, because the accuser was
         counted before or there are enough confirmations."""
         full = len(self.confirmers) >= self.needed
-        if full or source == self.accuser or source in self.confirmers:
+        host = host_of(source)
+        if full or host == host_of(self.accuser) or host in self.confirmers:
             return False
-        self.confirmers.add(source)
+        self.confirmers.add(host)
         return True
 
     def mark_refused(self, share: float) -> None:

@@ -11,20 +11,25 @@ A node can end in three ways:
 - `kill` ends the process, as `kill -9` does. The machine stays up. It refuses connections, and its
   disk keeps everything that was written, synced or not.
 - `cut_power` ends the machine. It no longer answers, and writes that were not synced may be lost.
+
+Each process of a host has a machine and a disk of its own here, so that it can fail alone. A fault
+of the whole host is one of all its `processes_of`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from random import Random
 from typing import Any
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
+from dynamo.core.ring.hosts import by_host, host_of, index_of, is_first, member_name
 from dynamo.node import Node
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER
@@ -73,7 +78,8 @@ class World:
     is 0, all machines found it, and the ring stays the same. `settings` are added to the
     configuration of each node, by section. For `listen` they only have the port of each API.
     `write` receives the lines of the trace. They are
-    recorded from the start if `traced` is true.
+    recorded from the start if `traced` is true. `processes` has the number of processes that hosts
+    begin with, if that is not 1. A host has machines for at least `room` processes.
     """
 
     def __init__(
@@ -85,6 +91,8 @@ class World:
         settings: dict[str, Any] | None = None,
         write: Callable[[str], object] | None = None,
         traced: bool = False,
+        processes: Mapping[str, int] | None = None,
+        room: int = 1,
     ) -> None:
         self.seed = seed
         self.schedule = Schedule()
@@ -96,39 +104,48 @@ class World:
         self.calm_since: float | None = self.schedule.now
         """Virtual time since which no fault is active, or None while one is."""
         self._settings = settings or {}
-        self.names = [f"n{number}" for number in range(1, size + 1)]
+        hosts = [f"n{number}" for number in range(1, size + 1)]
+        self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
+        """The number of processes in the configuration of each host."""
+        self.names = [member_name(h, i) for h in hosts for i in range(max(self.counts[h], room))]
         """The names of all machines for nodes."""
-        self.members = tuple(self.names[: founders or size])
+        self._by_host = by_host(self.names)
+        self.members = tuple(n for host in hosts[: founders or size] for n in self.wanted_of(host))
         """The members of the ring, as far as the simulator knows."""
         self.changing = bool(founders)
         """True if the ring may change during the run."""
-        self.absent = dict.fromkeys(self.names[founders or size :])
+        self.absent = dict.fromkeys(name for name in self.names if name not in self.members)
         """Nodes that do not belong to the cluster, because they have not joined yet or have
         left."""
         self.since = dict.fromkeys(self.members, float("-inf"))
         """Virtual time at which each member first started as a member."""
-        for number, name in enumerate(self.names, 1):
-            self.hosts[name] = self._host(name, number)
+        for name in self.names:
+            self.hosts[name] = self._host(name, hosts.index(host_of(name)) + 1)
 
     # The machines.
 
     def _host(self, name: str, number: int) -> Host:
-        ip = f"10.0.{number // 250}.{number % 250 + 1}"
+        network = 0 if is_first(name) else 100 + index_of(name)
+        ip = f"10.{network}.{number // 250}.{number % 250 + 1}"
         machine = self.network.machine(name, ip)
         is_read = Random(f"{self.seed}:memory:{name}").random() < READ_ODDS
         drive = SimulatedDrive(
             Threads(machine), Random(f"{self.seed}:disk:{name}"), is_read=is_read
         )
         # Real clocks are a little wrong even if they are synchronized.
-        wall = WallClock(self.schedule, Random(f"{self.seed}:clock:{name}").uniform(-0.05, 0.05))
+        error = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
+        wall = WallClock(self.schedule, error)
         config = self._config(name, ip)
         return Host(name, machine, drive, wall, config)
 
     def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
         # These are the addresses of the first two machines.
-        seeds = ["10.0.0.2", "10.0.0.3"]
-        if self.changing and self.hosts:
-            known = [member for member in self.members if member in self.hosts]
+        seeds = ["10.0.0.2", "10.0.0.3"][: len(self.counts)]
+        host = host_of(name)
+        if not is_first(name):
+            seeds = [self.hosts[host].machine.ip]
+        elif self.changing and self.hosts:
+            known = [member for member in self.members if member in self.hosts and is_first(member)]
             seeds = [self.hosts[n].machine.ip for n in known if n != name] or seeds
         sections: dict[str, Any] = {
             section: dict(given) if isinstance(given, dict) else given
@@ -137,15 +154,24 @@ class World:
         sections.setdefault("cluster", {}).update(
             name=CLUSTER, seeds=[f"{seed}:{CLUSTER_PORT}" for seed in seeds]
         )
-        sections.setdefault("node", {}).update(name=name, data_dir="/disk", weight=weight)
+        sections.setdefault("node", {}).update(name=host, data_dir="/disk", weight=weight)
         ports = {"api": API_PORT, "cluster": CLUSTER_PORT, **sections.get("listen", {})}
         sections["listen"] = {name: f"{ip}:{port}" for name, port in ports.items()}
         # Other machines can reach every simulated node.
-        return build({"access": "open", **sections})
+        config = build({"access": "open", **sections})
+        return replace(config, node=replace(config.node, name=name, processes=self.counts[host]))
 
     def client_machine(self, name: str, number: int) -> Machine:
         """Add a machine for a client. `number` determines its address."""
         return self.network.machine(name, f"10.1.0.{number}")
+
+    def processes_of(self, host: str) -> tuple[str, ...]:
+        """Return the names of all machines of a host, in use or not."""
+        return self._by_host[host]
+
+    def wanted_of(self, host: str) -> tuple[str, ...]:
+        """Return the members that the configuration of a host asks for."""
+        return self._by_host[host][: self.counts[host]]
 
     def present(self) -> list[str]:
         """Return the names of the nodes that belong to the cluster, running or not."""
