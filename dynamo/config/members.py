@@ -37,9 +37,7 @@ def member_config(host: Config, index: int, steps: int | None = None) -> Config:
     node, limits, count = host.node, host.limits, host.node.processes
     steps = index if steps is None else steps
     scrub_rate = max(1, host.repair.scrub_bytes_per_second // count)
-    seeds = host.cluster.seeds
-    if index and host.advertise.cluster not in seeds:
-        seeds = (host.advertise.cluster, *seeds)
+    seeds = (host.advertise.cluster,) if index else host.cluster.seeds
     return replace(
         host,
         node=replace(

@@ -478,6 +478,7 @@ class Node(Service):
             on_left=self._left_ring,
             on_twin=twins.look,
             tell=self.journal.tell,
+            processes=self.config.node.processes,
         )
 
     def _build_coordinator(self) -> None:
