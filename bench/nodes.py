@@ -1,7 +1,7 @@
 """Starts and stops the processes that are measured, and reads their CPU time and memory.
 
 They run on free ports of the loopback interface, and keep their data in a folder that the caller
-chooses.
+chooses. With the variable BENCH_PROCESSES=2, each node of any benchmark is a host with 2 processes.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ TICK = os.sysconf("SC_CLK_TCK")
 PORTS = range(20000, 32000)
 START_S = 60.0
 STOP_S = 15.0
+PROCESSES = int(os.environ.get("BENCH_PROCESSES") or 1)
 _given: set[int] = set()
 
 
@@ -109,17 +110,32 @@ class Process:
         tail = self.log.read_text("utf-8", "replace")[-2000:]
         raise SystemExit(f"{self.name} did not start:\n{tail}")
 
+    def family(self) -> list[int]:
+        """Return the ids of the process and of its children."""
+        children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
+        return [self.pid, *map(int, children.split())]
+
+    def _read(self, name: str) -> list[str]:
+        return [Path(f"/proc/{pid}/{name}").read_text() for pid in self.family()]
+
     def cpu(self) -> float:
-        """Return the CPU seconds that the process has used, user and system time together."""
-        text = Path(f"/proc/{self.pid}/stat").read_text()
-        fields = text[text.rindex(")") + 2 :].split()
-        return (int(fields[11]) + int(fields[12])) / TICK
+        """Return the CPU seconds that the process and its children have used, user and system time
+        together."""
+        fields = [text[text.rindex(")") + 2 :].split() for text in self._read("stat")]
+        return sum(int(each[11]) + int(each[12]) for each in fields) / TICK
+
+    def unshared_bytes(self) -> list[int]:
+        """Return the memory that no other process uses, for the process and for each child."""
+        found = [
+            re.findall(r"Private_\w+:\s+(\d+) kB", text) for text in self._read("smaps_rollup")
+        ]
+        return [sum(map(int, kib)) * 1024 for kib in found]
 
     def memory(self) -> dict[str, int]:
         """Return the resident bytes by kind: VmRSS (all), RssAnon and RssFile."""
-        text = Path(f"/proc/{self.pid}/status").read_text()
+        text = "".join(self._read("status"))
         found = re.findall(r"^(VmRSS|RssAnon|RssFile):\s+(\d+) kB", text, re.M)
-        return {name: int(kib) * 1024 for name, kib in found}
+        return {name: sum(int(n) for k, n in found if k == name) * 1024 for name, _ in found}
 
     def kill(self) -> None:
         """Kill the process with SIGKILL. Its data stays."""
@@ -153,12 +169,14 @@ def start_nodes(
     s3_ports: Sequence[int] = (),
     headers: Mapping[str, str] | None = None,
     enter: Sequence[Callable[[], object] | None] = (),
+    processes: int = PROCESSES,
 ) -> list[Process]:
     """Start nodes that run the code in `tree`, and wait until they form a cluster and are ready.
 
     `more` is added to their configuration files. Otherwise they use the defaults, but log only
     warnings. `s3_ports` are the ports for S3, one for each node. `headers` go with all requests of
-    `Process.ask`. `enter` has a function for each node, which is called in its process first.
+    `Process.ask`. `enter` has a function for each node, which is called in its process first. Each
+    node is a host with so many `processes`.
     """
     enters = enter or [None] * count
     ports = [(free_port(), free_port()) for _ in range(count)]
@@ -169,13 +187,14 @@ def start_nodes(
             name, zone = f"n{number}", f"z{number}"
             s3 = s3_ports[number - 1] if s3_ports else None
             first = enters[number - 1]
-            nodes.append(launch(folder, name, pair, seeds, more, zone, tree, s3, first))
+            nodes.append(launch(folder, name, pair, seeds, more, zone, tree, s3, first, processes))
             nodes[-1].headers.update(headers or {})
         for node in nodes:
             node.wait("/readyz", [200])
             for _ in range(int(START_S / 0.1)):
                 members = json.loads(node.ask("GET", "/v1/cluster")[1] or b"{}").get("members", [])
-                if [m["liveness"] for m in members] == ["alive"] * count:
+                is_whole = processes == 1 or _has_spread(node, count * processes)
+                if [m["liveness"] for m in members] == ["alive"] * count and is_whole:
                     break
                 time.sleep(0.1)
             else:
@@ -184,6 +203,13 @@ def start_nodes(
         stop_all(nodes)
         raise
     return nodes
+
+
+def _has_spread(node: Process, members: int) -> bool:
+    """Return True if the ring has so many members, and its last change is over."""
+    told = json.loads(node.ask("GET", "/v1/cluster")[1] or b"{}")
+    each = [p for member in told.get("members", []) for p in member.get("processes", ())]
+    return not told.get("change") and [p["liveness"] for p in each] == ["alive"] * members
 
 
 def launch(
@@ -196,6 +222,7 @@ def launch(
     tree: Path = ROOT,
     s3_port: int | None = None,
     enter: Callable[[], object] | None = None,
+    processes: int = PROCESSES,
 ) -> Process:
     """Start one node and return at once.
 
@@ -206,8 +233,10 @@ def launch(
     conf = folder / f"{name}.yaml"
     told = ", ".join(f"127.0.0.1:{port}" for port in seeds)
     s3 = "" if s3_port is None else f", s3: 127.0.0.1:{s3_port}"
+    # Earlier releases do not know this key.
+    several = f", processes: {processes}" if processes > 1 else ""
     conf.write_text(
-        f"node: {{name: {name}, data_dir: {name}, zone: {zone}}}\n"
+        f"node: {{name: {name}, data_dir: {name}, zone: {zone}{several}}}\n"
         f"listen: {{api: 127.0.0.1:{api}, cluster: 127.0.0.1:{cluster}{s3}}}\n"
         f"cluster: {{name: bench, seeds: [{told}]}}\n"
         f"log: {{level: warn}}\n{more}"
@@ -232,11 +261,13 @@ def stop_all(processes: Sequence[Process]) -> None:
 
 
 def metric(nodes: Sequence[Process], name: str) -> float:
-    """Return the sum of a metric over the nodes. The metric must have no labels."""
+    """Return the sum of a metric over the nodes. The metric must have no labels of its own."""
     total = 0.0
     for node in nodes:
         text = node.ask("GET", "/metrics")[1].decode()
-        total += sum(float(value) for value in re.findall(rf"^{name} (\S+)$", text, re.M))
+        total += sum(
+            float(value) for value in re.findall(rf"^{name}(?:{{process=\S+}})? (\S+)$", text, re.M)
+        )
     return total
 
 

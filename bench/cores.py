@@ -1,0 +1,141 @@
+"""Compares a host with several processes to a node with one. It needs the program wrk.
+
+    python bench/cores.py [--processes 2] [--rounds 5] [--seconds 5] [--api S3]
+    python bench/cores.py --rest [--processes 8] [--seconds 60]
+
+Each is a cluster of its own with one copy of each file. 32 clients put and get objects of 4 KiB at
+one address, in turns. The clients run on the same cores, and the table says how much they use.
+With `--rest`, it measures the processor time and the memory of a host without clients.
+"""
+
+from __future__ import annotations
+
+import argparse
+import resource
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from bench.nodes import Process, free_port, start_nodes, stop_all
+
+CLIENTS, SIZE = 32, 4096
+ONE_COPY = "replication: {n: 1}\n"
+GAIN_MIN = {"PUT": 1.35, "GET": 1.5}
+"""The least rate of two processes on two cores, as a multiple of the rate of one."""
+
+REST_CORE_MAX, REST_MIB_MAX = 0.015, 60
+SETTLE_S = 20.0
+"""Seconds after the start in which the members still compare their data."""
+
+
+class Run(NamedTuple):
+    """The result of one run of wrk."""
+
+    requests: int
+    per_s: float
+    host_us: float
+    """Processor time of the host for each request."""
+
+    client_cores: float
+
+
+def run_wrk(host: Process, url: str, method: str, amount: int, seconds: int) -> Run:
+    """Put objects of `amount` bytes, or get any of the first `amount` objects."""
+    script = str(Path(__file__).with_suffix(".lua"))
+    options = ["-t1", f"-c{CLIENTS}", f"-d{seconds}s", "--timeout=10s", "-s", script]
+    before, client_before = host.cpu(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    told = subprocess.check_output(["wrk", *options, url, "--", method, str(amount)], text=True)
+    client_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - client_before
+    requests, failed, us = map(int, told.splitlines()[-1].split())
+    if failed or not requests:
+        raise SystemExit(f"{failed} of {requests} requests failed:\n{told}")
+    cost_us = (host.cpu() - before) * 1e6 / requests
+    return Run(requests, requests * 1e6 / us, cost_us, client_s * 1e6 / us)
+
+
+def start_host(folder: Path, processes: int, api: str) -> tuple[Process, str]:
+    """Start a host with a bucket. Return it, and the URL of the bucket's objects."""
+    folder.mkdir()
+    s3 = free_port()
+    (host,) = start_nodes(folder, 1, ONE_COPY, s3_ports=[s3], processes=processes)
+    status, body = host.ask("PUT", "/v1/buckets/bench")
+    if status != 201:
+        host.stop()
+        raise SystemExit(f"The node made no bucket: {status} {body!r}")
+    path = f"{s3}/bench" if api == "S3" else f"{host.port}/v1/buckets/bench/objects"
+    return host, f"http://127.0.0.1:{path}"
+
+
+def compare(folder: Path, processes: int, api: str, rounds: int, seconds: int) -> None:
+    """Print the rates of one process and of several."""
+    hosts: dict[int, tuple[Process, str]] = {}
+    runs: dict[tuple[str, int], list[Run]] = {}
+    try:
+        for count in (1, processes):
+            hosts[count] = start_host(folder / str(count), count, api)
+        for number in range(rounds):
+            for count in sorted(hosts, reverse=bool(number % 2)):
+                host, url = hosts[count]
+                put = run_wrk(host, f"{url}/r{number}-", "PUT", SIZE, seconds)
+                # The last PUTs were still on their way, and not in order.
+                get = run_wrk(host, f"{url}/r{number}-", "GET", put.requests * 4 // 5, seconds)
+                runs.setdefault(("PUT", count), []).append(put)
+                runs.setdefault(("GET", count), []).append(get)
+    finally:
+        stop_all([host for host, _ in hosts.values()])
+    print(f"| {api}, 4 KiB | processes | a second | times | µs each | cores of the clients | |")
+    print("| --- |" + " ---: |" * 5 + " --- |")
+    for (method, count), found in sorted(runs.items()):
+        _, rate, cost_us, cores = map(median, zip(*found, strict=True))
+        gain, least = rate / median(run.per_s for run in runs[method, 1]), GAIN_MIN[method]
+        mark = f"≥ {least} {'ok' if gain >= least else 'MISSED'}" if count == 2 else ""
+        figures = f"{rate:.0f} | {gain:.2f} | {cost_us:.0f} | {cores:.2f}"
+        print(f"| {method} | {count} | {figures} | {mark} |")
+
+
+def rest(folder: Path, processes: int, seconds: int) -> None:
+    """Print what a host without clients costs, with its supervisor."""
+    host, _ = start_host(folder / "rest", processes, "/v1")
+    try:
+        time.sleep(SETTLE_S)
+        before = host.cpu()
+        time.sleep(seconds)
+        core, mib = (host.cpu() - before) / seconds, max(host.unshared_bytes()) / 2**20
+    finally:
+        host.stop()
+    print(f"| {processes} processes at rest | | at most | |\n| --- | ---: | ---: | --- |")
+    for what, value, most in (
+        ("% of a core, all together", core * 100, REST_CORE_MAX * 100),
+        ("unshared MiB of the largest", mib, REST_MIB_MAX),
+    ):
+        print(f"| {what} | {value:.2f} | {most:g} | {'ok' if value <= most else 'MISSED'} |")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--processes", type=int)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=int, help="how long each measurement runs")
+    parser.add_argument("--api", choices=("/v1", "S3"), default="/v1")
+    parser.add_argument("--rest", action="store_true", help="measure a host without clients")
+    given = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
+    with tempfile.TemporaryDirectory(prefix="dynamo-cores-") as name:
+        if given.rest:
+            rest(Path(name), given.processes or 8, given.seconds or 60)
+        elif shutil.which("wrk") is None:
+            raise SystemExit("This benchmark needs the program wrk. Install the package wrk.")
+        else:
+            compare(Path(name), given.processes or 2, given.api, given.rounds, given.seconds or 5)
+
+
+if __name__ == "__main__":
+    main()
