@@ -19,6 +19,7 @@ import attrs
 import msgspec
 
 from dynamo.api.hosts.host_status import group_by_host, host_status
+from dynamo.api.hosts.metrics_pages import join_pages
 from dynamo.api.hosts.processes import HostProcesses
 from dynamo.api.member_json import host_json
 from dynamo.api.metrics import Metrics
@@ -31,7 +32,7 @@ from dynamo.api.server.site import ApiRoutes
 from dynamo.cluster.membership import Membership
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.core.problems.snapshot import Problem
-from dynamo.core.ring.hosts import host_of, hosts_of
+from dynamo.core.ring.hosts import host_of, hosts_of, index_of
 from dynamo.core.versions.actors import short_names
 from dynamo.core.versions.file_versions import is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
@@ -96,6 +97,7 @@ class OperatorApi:
         self._scraped = SharedPage(self.clock, lambda: self.metrics.pieces())
         self._compared = SharedPage(self.clock, self._comparisons)
         self.processes.answer("repair", lambda _: self._compared.get())
+        self.processes.answer("metrics", lambda _: self._scraped.get())
 
     app = ApiRoutes()
 
@@ -121,7 +123,12 @@ class OperatorApi:
     async def scrape(self, request: Request) -> Answer:
         if self.room is not None:
             await self.room.count_for_metrics()
-        return Answer(200, TEXT, await self._scraped.get())
+        me = self.view.name
+        if not any(
+            index_of(n) and host_of(n) == host_of(me) for n in (me, *self.view.layout.names())
+        ):
+            return Answer(200, TEXT, await self._scraped.get())
+        return Answer(200, TEXT, join_pages(await self.processes.ask_all("metrics"), me))
 
     @app.route("/v1/room", methods=["GET"])
     async def room_report(self, request: Request) -> Answer:
