@@ -1,0 +1,101 @@
+"""Deliveries: what is sent where, which member sends it, and how far it has come.
+
+A *target* is a webhook or another store that an operator has allowed. A *delivery* sends
+the changes of one bucket to one target.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Literal
+
+import msgspec
+
+Kind = Literal["webhook", "copy"]
+
+
+class Delivery(msgspec.Struct, frozen=True, kw_only=True):
+    """The order to send the changes of a bucket to a target, as the bucket's documents give it."""
+
+    kind: Kind
+    target: str
+    """The name that the operator has given to the target."""
+
+    id: str
+    """Names the stored progress among those of the bucket and the kind. A delivery with a new id
+    begins at `start`. So the id must change with `target`, `prefix` and `with_minor`."""
+
+    start: str
+    """The position in the feed at which the delivery begins."""
+
+    created_ms: int
+    """The time of the order, in milliseconds since the epoch."""
+
+    prefix: str = ""
+    with_minor: bool = False
+    """This and `prefix` are the arguments of `Feed.read`."""
+
+    rules: str = ""
+    """All else that the kind needs to know. If it changes, a new sender goes on from there."""
+
+
+class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a delivery, as people see it. Times are milliseconds since the epoch, or 0."""
+
+    bucket: str
+    kind: Kind
+    target: str
+    id: str
+
+    state: Literal["current", "sending", "failing", "unserved", "unknown"]
+    """`current`: nothing waits. `failing`: the last try has failed. `unserved`: no member that is
+    up has the target in its configuration. `unknown`: the member that sends has not answered."""
+
+    address: str = ""
+    """Where the changes go, without secrets."""
+
+    member: str = ""
+    """The member that sends."""
+
+    waiting: int = 0
+    """Changes that were read from the feed, and that the target has not accepted yet."""
+
+    has_more: bool = False
+    """True if more changes wait in the feed, which nobody has counted."""
+
+    behind_s: float = 0.0
+    """The age of the oldest change that waits."""
+
+    sent: int = 0
+    """Changes that the target has accepted."""
+
+    failed: int = 0
+    """Tries that have failed."""
+
+    last_success_ms: int = 0
+    failing_since_ms: int = 0
+    """The first failure since the last success, 0 unless the state is `failing`."""
+
+    last_error: str = ""
+    """A sentence about the last failure. It stays after a success."""
+
+    last_error_ms: int = 0
+
+    refused: int = 0
+    """Files that have failed again and again. They are still tried, and the others pass them."""
+
+    refused_keys: tuple[str, ...] = ()
+    """The first few of these files."""
+
+    gap_ms: int = 0
+    """The last time when the feed no longer had the position. All files that had changed were sent
+    then, but the target may have missed deletes."""
+
+
+def sending_order(members: Sequence[str], bucket_id: bytes, delivery: Delivery) -> list[str]:
+    """Return the members in the order in which they take a delivery. All nodes get the same."""
+    names = sorted(members)
+    digest = blake2b(bucket_id + f"{delivery.kind}/{delivery.id}".encode(), digest_size=4).digest()
+    first = int.from_bytes(digest) % max(1, len(names))
+    return names[first:] + names[:first]

@@ -1,0 +1,211 @@
+"""The only HTTP client with which a node calls anything but a member.
+
+It calls only URLs that an operator has allowed, and never a port of this cluster. A member could
+take the request for that of a trusted client. It follows no redirect, and gives up on a target that
+is slow. Like `dynamo.replica.peer_agent`, it keeps its connections and does nothing that it does
+not need, because a webhook gets a request for each write.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from typing import Any
+
+from OpenSSL import crypto
+from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, connectProtocol
+from twisted.internet.error import ConnectError, ConnectionRefusedError
+from twisted.internet.interfaces import IDelayedCall, IHostResolution, IResolutionReceiver
+from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
+from zope.interface import implementer
+
+from dynamo.core.delivery.addresses import IpAddress, TargetUrl, can_reach, parse_url, read_ip
+from dynamo.delivery.connection import ClosedEarly, TargetAnswer, TargetConnection
+from dynamo.delivery.targets import DeliveryFailed
+
+CONNECT_S = 5.0
+"""Seconds to look up a name, and again to connect to each of its addresses."""
+
+ADDRESSES_MAX = 4
+"""Addresses of one name that are tried."""
+
+ANSWER_BYTES_MAX = 64 * 1024
+TIMEOUT_S = 10.0
+LOOK_S = 0.5
+"""Seconds between two looks for connections whose time is over. A timer for each request would
+cost more."""
+
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+
+
+class Outbound:
+    """Makes the clients of all targets of a node.
+
+    `own_ports()` returns the host and the port of everything on which a member listens.
+    """
+
+    def __init__(self, reactor: Any, own_ports: Callable[[], Iterable[tuple[str, int]]]) -> None:
+        self.reactor = reactor
+        self._own_ports = own_ports
+        self._open: dict[TargetConnection, None] = {}
+        self._look: IDelayedCall | None = None
+
+    def make_client(self, url: str, *, ca: str = "", timeout_s: float = TIMEOUT_S) -> TargetClient:
+        """Return the client for a URL that an operator has allowed.
+
+        `ca` has the authorities to trust in place of the system's, in the PEM format. The target
+        may be silent for `timeout_s` while it takes a request, and has as long for its whole
+        answer. Raises `ValueError` if the URL or `ca` is not valid.
+        """
+        return TargetClient(self, parse_url(url), ca, timeout_s)
+
+    def close(self) -> None:
+        """Close all connections."""
+        if self._look is not None:
+            self._look.cancel()
+            self._look = None
+        for connection in list(self._open):
+            connection.abort(DeliveryFailed("This node stops.", is_down=True))
+
+    async def connect(self, url: TargetUrl, make: Callable[[], TargetConnection]) -> Any:
+        """Return a connection to the first address of a target that takes one."""
+        own = [host for host, port in self._own_ports() if port == url.port]
+        listeners = [address for host in set(own) for address in await self._resolve(host)]
+        why = f"The name {url.host} has no address."
+        for address in await self._resolve(url.host):
+            if address in listeners or address.is_unspecified:
+                raise _own_port(url)
+            kind = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
+            connection = make()
+            try:
+                await connectProtocol(
+                    kind(self.reactor, str(address), url.port, CONNECT_S), connection
+                )
+            except ConnectionRefusedError:
+                why = f"Nothing listens at {url.authority}."
+                continue
+            except ConnectError:
+                why = f"{url.authority} cannot be reached."
+                continue
+            caller = read_ip(connection.transport.getHost().host) or address
+            if any(can_reach(listener, address, caller) for listener in listeners):
+                connection.transport.abortConnection()
+                raise _own_port(url)
+            self._open[connection] = None
+            self._look = self._look or self.reactor.callLater(LOOK_S, self._end_late)
+            return connection
+        raise DeliveryFailed(why, is_down=True)
+
+    async def _resolve(self, host: str) -> list[IpAddress]:
+        """Return the addresses of a host, or none if the name is not found in time."""
+        if (address := read_ip(host)) is not None:
+            return [address]
+        found = _Addresses()
+        self.reactor.nameResolver.resolveHostName(found, host)
+        await found.done.addTimeout(CONNECT_S, self.reactor, lambda result, seconds: None)
+        return list(found.addresses)[:ADDRESSES_MAX]
+
+    def _end_late(self) -> None:
+        now = self.reactor.seconds()
+        for connection in list(self._open):
+            connection.end_if_late(now)
+            if connection.is_closed:
+                del self._open[connection]
+        self._look = self.reactor.callLater(LOOK_S, self._end_late) if self._open else None
+
+
+class TargetClient:
+    """Sends requests to one target. The caller limits how many run at once."""
+
+    def __init__(self, outbound: Outbound, url: TargetUrl, ca: str, timeout_s: float) -> None:
+        self.url = url
+        self._outbound, self._timeout_s = outbound, timeout_s
+        self._tls = _trust(url.host, ca) if url.scheme == "https" else None
+        self._host = url.authority.encode()
+        self._idle: list[TargetConnection] = []
+
+    async def request(
+        self,
+        method: bytes,
+        path: bytes,
+        headers: Mapping[bytes, bytes],
+        body: bytes | AsyncIterable[bytes] = b"",
+        *,
+        length: int = 0,
+        answer_bytes_max: int = ANSWER_BYTES_MAX,
+    ) -> TargetAnswer:
+        """Return the answer to a request, whatever its status. Raise `DeliveryFailed` without one.
+
+        `path` is encoded, and includes the query. The client adds `Host` and `Content-Length`.
+        `length` is that of a body that comes in pieces. These are taken as fast as the target reads
+        them, and their errors are passed on.
+        """
+        size = len(body) if isinstance(body, bytes) else length
+        lines = [b"%b %b HTTP/1.1" % (method, path), b"Host: " + self._host]
+        lines += map(b": ".join, headers.items())
+        if size or method in (b"PUT", b"POST"):
+            lines.append(b"Content-Length: %d" % size)
+        head = b"\r\n".join(lines)
+        if not head.count(b"\n") == head.count(b"\r") == len(lines) - 1:
+            raise DeliveryFailed("A header of the request has a line break.")
+        head += b"\r\n\r\n"
+        if self._idle:
+            try:
+                return await self._idle.pop().ask(head, body, answer_bytes_max)
+            except ClosedEarly:
+                # The target may have closed the idle connection just when the request left.
+                if not isinstance(body, bytes):
+                    raise
+        connection: TargetConnection = await self._outbound.connect(self.url, self._make_connection)
+        if self._tls is not None:
+            connection.transport.startTLS(self._tls)
+        return await connection.ask(head, body, answer_bytes_max)
+
+    def _make_connection(self) -> TargetConnection:
+        return TargetConnection(self._idle, self._outbound.reactor.seconds, self._timeout_s)
+
+
+@implementer(IResolutionReceiver)
+class _Addresses:
+    """Collects the addresses of a name."""
+
+    def __init__(self) -> None:
+        self.addresses: dict[IpAddress, None] = {}
+        self.done: Deferred[None] = Deferred()
+
+    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
+        """Do nothing, because a look-up cannot be stopped."""
+
+    def addressResolved(self, address: Any) -> None:
+        if (found := read_ip(address.host)) is not None:
+            self.addresses[found] = None
+
+    def resolutionComplete(self) -> None:
+        if not self.done.called:
+            self.done.callback(None)
+
+
+def _own_port(url: TargetUrl) -> DeliveryFailed:
+    return DeliveryFailed(
+        f"{url.authority} is a port of this cluster, and nodes never send changes there. Give the "
+        "target another URL.",
+        is_down=True,
+    )
+
+
+def read_authorities(ca: str) -> list[Certificate]:
+    """Return the certificates in a PEM text. Raise `ValueError` if it has none."""
+    try:
+        found = [Certificate.loadPEM(each) for each in _CERTIFICATE.findall(ca)]
+    except crypto.Error:
+        found = []
+    if not found:
+        raise ValueError("has no certificate in the PEM format")
+    return found
+
+
+def _trust(host: str, ca: str) -> Any:
+    """Return the options of TLS with which only the real `host` is accepted."""
+    root = trustRootFromCertificates(read_authorities(ca)) if ca else None
+    return optionsForClientTLS(host, root)

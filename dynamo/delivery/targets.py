@@ -1,0 +1,67 @@
+"""The interfaces through which a follower reaches a webhook or another store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Protocol
+
+from dynamo.core.delivery.deliveries import Delivery, Kind
+from dynamo.core.feed.changes import Change
+from dynamo.core.versions.bucket import Bucket
+from dynamo.errors import DynamoError
+
+
+class DeliveryFailed(DynamoError):
+    """A try that a target has not accepted. The text is a sentence for people, without secrets.
+
+    `is_down` is True if other files would fail as well. The follower then makes longer pauses.
+    """
+
+    code = "delivery_failed"
+
+    def __init__(self, why: str, *, is_down: bool = False) -> None:
+        super().__init__(why)
+        self.is_down = is_down
+
+
+class ChangeSender(Protocol):
+    """Sends the changes of one delivery."""
+
+    @property
+    def address(self) -> str:
+        """Return where the changes go, without secrets."""
+
+    @property
+    def batch_max(self) -> int:
+        """Return the most changes that `send` takes."""
+
+    def is_wanted(self, change: Change) -> bool:
+        """Return False for a change that the rules of the delivery leave out."""
+
+    async def send(self, changes: Sequence[Change]) -> None:
+        """Return when the target has the changes. Else raise `DeliveryFailed` or `DynamoError`.
+
+        Several calls run at once, but never two for one file. A change may be outdated or come
+        twice. The call is cancelled when this member stops sending.
+        """
+
+
+class TargetKind(Protocol):
+    """All webhooks of a node, or all stores to which it copies."""
+
+    @property
+    def kind(self) -> Kind: ...
+
+    @property
+    def at_once(self) -> Mapping[str, int]:
+        """Return the targets that this node knows by name, each with the number of calls of
+        `ChangeSender.send` that may run at once for all buckets together."""
+
+    def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
+        """Return the deliveries that a bucket's documents order, also those to unknown targets.
+
+        This is asked again whenever the bucket or an entry of the table of buckets has changed.
+        """
+
+    def make_sender(self, bucket: Bucket, delivery: Delivery) -> ChangeSender:
+        """Return the sender of a delivery whose target is in `at_once`."""
