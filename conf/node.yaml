@@ -137,6 +137,11 @@ repair:                    # how nodes find and repair lost, outdated or damaged
 lifecycle:                 # rules by which S3 clients let old files expire
   day_seconds: 86400.0     # length of a day in these rules; only tests need a shorter one
 
+events:                    # changes of buckets, for other programs; see docs/EVENTS.md
+  keep_seconds: 604800.0   # a reader or a target may stay away so long and miss nothing, here a week
+  webhooks: {}             # the only URLs that buckets may send events to, the same on all nodes,
+                           # e.g. {thumbnails: {url: "http://192.0.2.7:8080/", token_file: ./token}}
+
 log:
   format: text             # text: one line for each event; json: one JSON object for each event
   level: info              # critical, error, warn, info, debug or trace

@@ -29,6 +29,7 @@ from dynamo.config.validation import (
     refused,
     shown,
 )
+from dynamo.config.webhooks import read_webhooks
 
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))
@@ -96,6 +97,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     reachable = {key: address for key, address in listen.items() if key != "admin"}
     sections["advertise"] = {**reachable, **sections["advertise"]}
     _read_addresses(sections)
+    sections["events"]["webhooks"] = read_webhooks(sections["events"].get("webhooks"), base)
     _count_processes(node, sections["limits"])
     try:
         outer = {name: section for name, section in sections.items() if name not in _INNER}

@@ -15,6 +15,8 @@ import attrs
 import msgspec
 
 from dynamo.core.admission import TARGET_S
+from dynamo.core.delivery.webhooks import Webhook
+from dynamo.core.feed.listening import KEEP_S
 from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.core.swim.settings import PROFILES, GossipSettings
 from dynamo.errors import DynamoError
@@ -352,6 +354,16 @@ class LifecycleConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     """Length of a day in the rules. Only tests shorten it, because they cannot wait for days."""
 
 
+class EventsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `events`: the feeds of changes, and the webhooks that buckets may use."""
+
+    keep_seconds: float = KEEP_S
+    """Time for which the reader of a feed may stay away."""
+
+    webhooks: dict[str, Webhook] = {}
+    """The webhooks by name. `dynamo.config.webhooks` reads them."""
+
+
 class LogConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The section `log`: the format of log lines, the lowest level, and the audit log."""
 
@@ -378,6 +390,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     limits: LimitsConfig = LimitsConfig()
     repair: RepairConfig = RepairConfig()
     lifecycle: LifecycleConfig = LifecycleConfig()
+    events: EventsConfig = msgspec.field(default_factory=EventsConfig)
     log: LogConfig = LogConfig()
 
     access: Literal["open", "keys"] | None = None

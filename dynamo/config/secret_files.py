@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from dynamo.config.schema import Config, ConfigError
-from dynamo.config.validation import check
+from dynamo.config.validation import check, is_secret
 
 FILE_BYTES_MAX = 64 * 1024
 NO_SECRET = "null"
@@ -62,9 +62,11 @@ def read_secret(path: Path, *, is_list: bool) -> str | tuple[str | None, ...]:
     return tuple(None if line == NO_SECRET else line for line in lines)
 
 
-def has_secrets(section: Any) -> bool:
-    """Return True if a section of a configuration file has a secret itself, and not in a file."""
-    return isinstance(section, Mapping) and any(section.get(key) for key in _KEYS)
+def has_secrets(values: Any) -> bool:
+    """Return True if a part of a configuration has a secret itself, and not in another file."""
+    return isinstance(values, Mapping) and any(
+        (is_secret(str(key)) and value) or has_secrets(value) for key, value in values.items()
+    )
 
 
 def files_open_to_others(config: Config) -> Iterator[Path]:

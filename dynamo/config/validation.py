@@ -220,6 +220,7 @@ RULES: dict[str, Rule] = {
     ),
     "repair.scrub_interval": Rule(_SECONDS, "e.g. 86400.0", _positive),
     "lifecycle.day_seconds": Rule(_SECONDS, "86400.0, or less for tests", _positive),
+    "events.keep_seconds": Rule(_SECONDS, "e.g. 604800.0", _positive),
     "log.format": Rule("a format", "text or json"),
     "log.level": Rule("a level", "critical, error, warn, info, debug or trace"),
     "log.audit": Rule("the path of a file", "e.g. /var/log/dynamo/audit.log, or null for none"),

@@ -40,7 +40,7 @@ def load(
     return msgspec.structs.replace(
         config,
         file=file,
-        file_with_secrets=file if has_secrets(values.get("cluster")) else None,
+        file_with_secrets=file if has_secrets(values) else None,
         doubts=tuple(_as_warning(locate(doubt, source, environ)) for doubt in doubts),
     )
 
