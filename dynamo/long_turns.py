@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from dynamo.log import make_logger
@@ -73,6 +74,8 @@ class TurnWatch:
                 note(_label[0] or type(what).__name__, took)
 
         reactor._doReadOrWrite = timed_socket
+        if type(reactor).__name__ == "EPollReactor":
+            reactor.doIteration = partial(_poll, reactor)
 
     def _note(self, name: str, took: float) -> None:
         counts[name if name in counts or len(counts) < NAMES_MAX else "others"] += 1
@@ -89,6 +92,18 @@ class TurnWatch:
             more=more if self._unlogged else "",
         )
         self._unlogged = 0
+
+
+def _poll(reactor: Any, timeout: float | None) -> None:
+    """Wait for sockets and serve them, as `EPollReactor.doPoll` does.
+
+    That method also builds a context for Twisted's old log around each event. This node's log does
+    not use it, and it takes a twentieth of the time of a small request.
+    """
+    sockets = reactor._selectables
+    for number, event in reactor._poller.poll(timeout, len(sockets)):
+        if number in sockets:  # An earlier event may have closed it.
+            reactor._doReadOrWrite(sockets[number], number, event)
 
 
 def _name_of_call(due: tuple[Any, ...]) -> str:

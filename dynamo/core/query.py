@@ -6,17 +6,24 @@ client could be allowed one thing and do another.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
-Parameters = list[tuple[bytes, bytes]]
+Parameters = Sequence[tuple[bytes, bytes]]
 """Decoded names and values, in the order in which the client sent them."""
 
 
+@lru_cache(maxsize=1)  # The signature and the handler of a request ask one after the other.
 def parse_query(query: bytes) -> Parameters:
     """Return the parameters of a query. A parameter without a value has the value b""."""
-    if not query:
-        return []
-    return [(name, decode_value(value)) for name, _, value in split_query(query)]
+    found = []
+    for piece in filter(None, query.split(b"&")):
+        name, _, value = piece.partition(b"=")
+        if b"%" in piece or b"+" in piece:
+            name, value = unquote_to_bytes(name), decode_value(value)
+        found.append((name, value))
+    return tuple(found)
 
 
 def split_query(query: bytes) -> list[tuple[bytes, bytes, bytes]]:
@@ -39,4 +46,4 @@ def count_parameters(query: bytes) -> int:
 
 def find_values(query: bytes, name: bytes) -> list[bytes]:
     """Return the values of the parameters with this name."""
-    return [decode_value(value) for given, _, value in split_query(query) if given == name]
+    return [value for given, value in parse_query(query) if given == name]

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
+from operator import itemgetter
 from typing import ClassVar
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -52,6 +53,18 @@ _MOVED = re.compile(
     rb"|sdk-|security-token|signature|signedheaders|user-agent).+"
 )
 """Matches the names of headers that a link may have in its query."""
+
+_LINK = itemgetter(
+    b"X-Amz-Algorithm",
+    b"X-Amz-Credential",
+    b"X-Amz-Date",
+    b"X-Amz-SignedHeaders",
+    b"X-Amz-Signature",
+)
+"""Returns the parameters that each link must have."""
+
+_RESERVED = re.compile(rb"[^A-Za-z0-9_.~-]")
+"""Matches a byte that is escaped in a signed query."""
 
 
 class RequestLine(msgspec.Struct, frozen=True):
@@ -194,10 +207,7 @@ def _from_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
 def _from_query(line: RequestLine, now: float) -> ClientSignature:
     given = dict(parse_query(line.query))
     try:
-        algorithm, credential, time, names, value = (
-            given[b"X-Amz-" + name]
-            for name in (b"Algorithm", b"Credential", b"Date", b"SignedHeaders", b"Signature")
-        )
+        algorithm, credential, time, names, value = _LINK(given)
         lasts = int(given.get(b"X-Amz-Expires", b"604800"))
     except (KeyError, ValueError):
         raise AccessDenied(
@@ -310,8 +320,7 @@ def signed_in_query(query: bytes) -> dict[bytes, bytes]:
     """
     if b"Signature=" not in query:
         return {}
-    pairs = ((name.lower(), value) for name, value in parse_query(query))
-    return {name: value for name, value in pairs if _MOVED.fullmatch(name)}
+    return {name.lower(): v for name, v in parse_query(query) if _MOVED.fullmatch(name.lower())}
 
 
 def _require_day(time: bytes, scope: bytes) -> None:
@@ -357,11 +366,15 @@ def _time(seconds: float) -> bytes:
 def _canonical_query(query: bytes) -> bytes:
     """Return the query with its parameters sorted and encoded the same way, without a signature."""
     pairs = [(_encode(n), _encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"]
-    return b"&".join(name + b"=" + value for name, value in sorted(pairs))
+    return b"&".join(map(b"=".join, sorted(pairs)))
 
 
 def _encode(text: bytes) -> bytes:
-    return quote_from_bytes(text, safe="-_.~").encode()
+    return _RESERVED.sub(_escape, text)
+
+
+def _escape(found: re.Match[bytes]) -> bytes:
+    return b"%%%02X" % found[0][0]
 
 
 def _encode_once(path: bytes) -> bytes:
