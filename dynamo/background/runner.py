@@ -33,6 +33,10 @@ from dynamo.long_turns import running
 
 PAUSE_MAX_S = 60.0
 
+IDLE_BEAT_S = 1.0
+"""Idle tasks are stepped together, at multiples of these seconds. To wake a process that sleeps
+costs more than such a step."""
+
 State = Literal["running", "idle", "paused"]
 
 log = make_logger()
@@ -47,7 +51,7 @@ class Task:
     """Do a bounded piece of work. Return True if there is more to do now."""
 
     idle_s: float
-    """Seconds after which an idle task is stepped although nothing woke it."""
+    """Most seconds after which an idle task is stepped although nothing woke it."""
 
     busy_s: float = 0.0
     """The shortest pause between two steps, in seconds."""
@@ -167,6 +171,7 @@ class Runner:
         self._crowded = crowded
         self._tasks: dict[str, Task] = {}
         self._stopping = False
+        self._began = clock.seconds()
 
     def add(self, task: Task) -> None:
         """Start a task."""
@@ -288,6 +293,13 @@ class Runner:
         # The bound matters if the clock is set back during a pause.
         return min(max(0.0, task.not_before - self._clock.seconds()), THROTTLE_MAX_S)
 
+    def _rest(self, task: Task) -> float:
+        """Return the seconds until the last beat within the pause of an idle task."""
+        if task.idle_s < IDLE_BEAT_S:
+            return task.idle_s
+        past_beat = (self._clock.seconds() - self._began + task.idle_s) % IDLE_BEAT_S
+        return task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else task.idle_s
+
     def _run(self, task: Task) -> None:
         task.woken = False
         running(task.name)  # A turn of the reactor that takes long is then blamed on this task.
@@ -352,7 +364,7 @@ class Runner:
         if more:
             self._later(task, max(task.busy_s, self._wait(task)))
         else:
-            self._later(task, task.busy_s if task.woken else task.idle_s)
+            self._later(task, task.busy_s if task.woken else self._rest(task))
 
     def _failed(self, failure: Failure, task: Task) -> None:
         task.running, task.busy, task.woken = None, False, False

@@ -192,7 +192,7 @@ class AdmissionControl:
 
     def _percentile(self, seconds: Iterable[list[int]], least: int = 1) -> float | None:
         """Return the 99th percentile, or None if there were fewer than `least` requests."""
-        counts = [sum(column) for column in zip(*seconds, strict=True)]
+        counts = [sum(column) for column in zip(*filter(any, seconds), strict=True)]
         told = sum(counts)
         if told < least:
             return None

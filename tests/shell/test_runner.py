@@ -604,3 +604,18 @@ def test_waking_a_task_after_a_failure_ends_its_pause() -> None:
     bench.runner.wake("work")
     bench.until(1.0)
     assert bench.steps == [0.0, 1.0]
+
+
+def test_idle_tasks_wake_the_node_together() -> None:
+    clock, steps = Clock(), []
+    runner = Runner(clock)
+
+    async def step() -> bool:
+        steps.append(clock.seconds())
+        return False
+
+    for number, idle_s in enumerate((1.0, 1.0, 2.0)):
+        clock.advance(0.25)
+        runner.add(Task(f"t{number}", step, idle_s=idle_s))
+    clock.pump([0.0] + [0.25] * 13)
+    assert [at for at in steps if at >= 1] == [1, 1, 2, 2, 2, 3, 3, 4, 4, 4]
