@@ -13,12 +13,12 @@ from dynamo.core.query import count_parameters, find_values, parse_query, split_
 @given(st.lists(st.tuples(st.binary().filter(lambda name: b" " not in name), st.binary())))
 def test_an_encoded_query_gives_its_parameters_back(pairs: list[tuple[bytes, bytes]]) -> None:
     query = urlencode(pairs).encode()
-    assert parse_query(query) == pairs
+    assert parse_query(query) == tuple(pairs)
     assert count_parameters(query) == len(pairs)
 
 
 def test_empty_pieces_are_no_parameters() -> None:
-    assert parse_query(b"&a&&b=&") == [(b"a", b""), (b"b", b"")]
+    assert parse_query(b"&a&&b=&") == ((b"a", b""), (b"b", b""))
     assert count_parameters(b"&a&&b=&") == 2
 
 

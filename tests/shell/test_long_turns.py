@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import socket
+import sys
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from twisted.internet.abstract import FileDescriptor
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
@@ -56,6 +59,30 @@ def test_a_long_turn_is_counted_and_logged_by_name(monkeypatch: pytest.MonkeyPat
     timed.run(0.01)
     more = "Other long calls since the last such message: 2."
     assert timed.lines[1:] == [f"scrub took 120 ms, {meanwhile} {more}"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
+def test_sockets_are_timed_and_one_may_close_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    from twisted.internet.epollreactor import EPollReactor
+
+    timed, reactor = Timed(monkeypatch), EPollReactor()
+    TurnWatch(reactor, lambda: timed.now).start()
+
+    class Slow(FileDescriptor):
+        def __init__(self, end: socket.socket) -> None:
+            self.fileno = end.fileno
+            end.send(b"x")
+
+        def doRead(self) -> None:
+            timed.work(0.05)
+            reactor.removeAll()
+
+    one, other = socket.socketpair()
+    with one, other:
+        reactor.addReader(Slow(one))
+        reactor.addReader(Slow(other))
+        reactor.doIteration(None)
+    assert long_turns.counts == {"Slow": 1}
 
 
 class Book:
