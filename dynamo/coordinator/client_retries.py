@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.asking.poll import Inquiry
 from dynamo.asking.timeout_queue import TimeoutQueue
@@ -59,7 +60,7 @@ class ClientRetries:
         spread.start(record)
         await spread.answered
         node = node_of(version.actor) if version else self.replication.view.name
-        return attrs.evolve(order.result(record, spread.acks, node), is_repeated=True)
+        return replace(order.result(record, spread.acks, node), is_repeated=True)
 
     async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
         """Return the record of a node in `names` that knows the write, with its content."""

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from functools import partial
 
 import attrs
-import msgspec
+from msgspec.structs import replace
 
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.requests import (
@@ -84,7 +84,7 @@ class FileContents:
             if default_key(bucket) is None:
                 return await self.bodies.send_staged(draft, targets(), write)
             pieces = self.bodies.send(draft, 0, draft.size, [self.view.replica(self.view.name)])
-            again = attrs.evolve(upload, body=StreamedBody(pieces, draft.size))
+            again = replace(upload, body=StreamedBody(pieces, draft.size))
             return await self.bodies.receive(
                 await self.encryption.protect(again, bucket), targets, write
             )
@@ -137,7 +137,7 @@ class FileContents:
         if told is None:
             return []
         size = list_size(told)
-        last = msgspec.structs.replace(version, size=size, chunks=version.chunks[-1:], sizes=())
+        last = replace(version, size=size, chunks=version.chunks[-1:], sizes=())
         pieces = [piece async for piece in self._stored_bytes(found, last, 0, size)]
         return decode_parts(b"".join(pieces))
 

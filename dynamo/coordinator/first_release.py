@@ -12,7 +12,7 @@ from itertools import groupby
 from typing import TypeVar
 
 import attrs
-import msgspec
+from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError
 from twisted.internet.interfaces import IReactorTime
 
@@ -84,7 +84,7 @@ async def fit_bucket(protocol: SpokenVersions, known: Bucket, wanted: Bucket) ->
     if first_release_members(protocol):
         # Their copies lack this stamp. If it grew, their later changes would lose against it.
         made = known.made if wanted.generation == known.generation else 0
-        return msgspec.structs.replace(wanted, made=made)
+        return replace(wanted, made=made)
     return wanted
 
 
@@ -118,7 +118,7 @@ async def forward_or_reserve(
     refusal: DynamoError | None = None
     for is_older, group in groupby(names, older.__contains__):
         if not is_older:
-            hurried = attrs.evolve(order, terms=attrs.evolve(order.terms, timeout=patience))
+            hurried = replace(order, terms=attrs.evolve(order.terms, timeout=patience))
             try:
                 return await reserve(hurried, list(group))
             except (QuorumNotMet, StorageFull, Overloaded) as error:

@@ -17,9 +17,9 @@ with its disk. Its answer then counts only together with those of the nodes that
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
 
 import attrs
+import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
@@ -47,7 +47,7 @@ LOOK_S = 2.0
 log = make_logger()
 
 
-class ReplicaAnswers(NamedTuple):
+class ReplicaAnswers(msgspec.Struct, frozen=True):
     """The result of a read."""
 
     record: Record
@@ -95,7 +95,7 @@ class ReadCoordinator:
             if version.stripped:
                 record = await self._fill(bucket_id, key, found.record, read, terms)
                 are_equal = found.are_equal and record.has_same_versions(found.record)
-                return found._replace(record=record, are_equal=are_equal)
+                return msgspec.structs.replace(found, record=record, are_equal=are_equal)
         return found
 
     async def read_stripped(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:

@@ -18,6 +18,7 @@ from functools import lru_cache
 from typing import Any, Literal, Protocol, TypeVar
 
 import attrs
+import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
@@ -51,8 +52,7 @@ class ByteSource(Protocol):
         """
 
 
-@attrs.frozen(kw_only=True)
-class RequestOptions:
+class RequestOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Replication options of one request. None means that the bucket or the cluster decides."""
 
     n: int | None = None
@@ -67,15 +67,14 @@ class RequestOptions:
     """Seconds until the request fails. The cluster's default is the upper limit."""
 
 
-@attrs.frozen(kw_only=True)
-class Upload:
+class Upload(msgspec.Struct, frozen=True, kw_only=True):
     """A body to store, with its headers."""
 
     body: ByteSource
     content_type: str = ""
-    meta: Mapping[str, str] = attrs.field(factory=dict)
+    meta: Mapping[str, str] = {}
     """The client's own metadata, returned with the file."""
-    notes: Mapping[str, str] = attrs.field(factory=dict)
+    notes: Mapping[str, str] = {}
     """Metadata that clients may change later, without writing the file again."""
     in_chunks: bool = False
     """True if even a small body is stored in chunks, so that other files can share them."""
@@ -93,8 +92,7 @@ class Upload:
     than the usual one."""
 
 
-@attrs.frozen(kw_only=True)
-class WriteResult:
+class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
     """An acknowledged write or delete."""
 
     coordinator: str
@@ -113,8 +111,7 @@ class WriteResult:
     """True if an earlier try of the request has made the version."""
 
 
-@attrs.frozen(kw_only=True)
-class ReadResult:
+class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
     """The merged answer of R replicas to a read of one key."""
 
     bucket: Bucket
@@ -176,8 +173,7 @@ class VersionPage:
     The id is empty after a common prefix."""
 
 
-@attrs.frozen
-class Attempt:
+class Attempt(msgspec.Struct, frozen=True):
     """A try of a request that the client may repeat if it gets no answer."""
 
     write: bytes
@@ -288,8 +284,7 @@ class QuorumOptions:
         return min(self.n, max(self.kept, self.r))
 
 
-@attrs.frozen(kw_only=True)
-class Defaults:
+class Defaults(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's replication defaults, from `replication` and `limits` in the configuration."""
 
     n: int = 3
@@ -356,8 +351,7 @@ def _count(asked: Count | None, bucket: Count | None, default: Count, n: int) ->
     return majority(n) if chosen == "quorum" else min(chosen, n)
 
 
-@attrs.frozen
-class WriteOrder:
+class WriteOrder(msgspec.Struct, frozen=True):
     """A write or delete by a client, as `WriteCoordinator` carries it out."""
 
     bucket_id: bytes

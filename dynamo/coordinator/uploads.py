@@ -63,7 +63,7 @@ class ChunkTargets(NamedTuple):
     needed: JointQuorum
 
 
-class ReceivedBody(NamedTuple):
+class ReceivedBody(msgspec.Struct, frozen=True):
     """The draft of a version, and the nodes that keep its chunks until it is stored."""
 
     draft: Version
@@ -260,7 +260,7 @@ class BodyTransfer:
             await spread.complete(self.timeout)
         except BaseException:
             spread.discard(draft.chunks)
-            self.discard(sent._replace(keepers=[me]))
+            self.discard(msgspec.structs.replace(sent, keepers=[me]))
             raise
         return sent
 

@@ -21,6 +21,7 @@ from collections.abc import Callable, Container, Sequence
 from functools import partial
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
@@ -148,13 +149,13 @@ class WriteCoordinator:
     def _mark_isolated(self, order: WriteOrder) -> WriteOrder:
         """Return the order so that its record shows that, and when, its bucket was in doubt."""
         if order.draft is not None:
-            return attrs.evolve(order, draft=isolated_writes.mark(order.draft))
+            return replace(order, draft=isolated_writes.mark(order.draft))
         if order.attempt is not None:
             return order
         # A deleted file has no notes, but its record remembers the time of a delete with an id.
         stamp = self.hybrid.tick(self.wall_ms())
         write = isolated_writes.make_write_id(self.replication.view.name, stamp)
-        return attrs.evolve(order, attempt=Attempt(write, first=True))
+        return replace(order, attempt=Attempt(write, first=True))
 
     def _nodes_for_dot(self, order: WriteOrder, preference: PreferenceList) -> list[str]:
         """Return the nodes that may give the version its dot, in the order in which to ask them.

@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping, Set
 from typing import Literal
 
 import attrs
+import msgspec
+from msgspec.structs import replace
 
 from dynamo.core.versions.record import EMPTY, Context, Record
 
@@ -60,8 +62,7 @@ class JointQuorum:
         )
 
 
-@attrs.define
-class WriteTally:
+class WriteTally(msgspec.Struct):
     """The acknowledgements of one write.
 
     Several nodes may stand for the same owner: the owner itself, and fallbacks for it. They count
@@ -72,20 +73,20 @@ class WriteTally:
     needed: int
     """Acknowledgements that the write needs (W)."""
 
-    acks: dict[str, Context] = attrs.field(factory=dict)
+    acks: dict[str, Context] = {}
     """Nodes that have the write on disk, in order of arrival. Each has its causal context of the
     key."""
 
-    open: set[str] = attrs.field(factory=set)
+    open: set[str] = set()
     """Nodes that were asked and have not answered."""
 
-    faults: dict[str, str] = attrs.field(factory=dict)
+    faults: dict[str, str] = {}
     """Reason of each failure, by node."""
 
     spare: int = 0
     """Number of further nodes that could be asked."""
 
-    fallback_for: dict[str, str] = attrs.field(factory=dict)
+    fallback_for: dict[str, str] = {}
     """The owner that each fallback stands for."""
 
     def add_question(self, name: str) -> None:
@@ -114,7 +115,7 @@ class WriteTally:
 
     def depends_on(self, name: str) -> bool:
         """Return True if the write fails unless this node acknowledges it."""
-        return attrs.evolve(self, open=self.open - {name}).verdict == "lost"
+        return replace(self, open=self.open - {name}).verdict == "lost"
 
     def fault_summary(self) -> str:
         """Return all failures and missing answers as one clause for an error text."""
@@ -124,8 +125,7 @@ class WriteTally:
 NOBODY: frozenset[str] = frozenset()
 
 
-@attrs.define
-class ReadTally:
+class ReadTally(msgspec.Struct):
     """The answers to one read.
 
     An answer names the members on which it depends, because they may hold writes that the replica
@@ -140,22 +140,22 @@ class ReadTally:
     needed: int
     """Answers that the read needs (R)."""
 
-    records: dict[str, Record] = attrs.field(factory=dict)
+    records: dict[str, Record] = {}
     """The record that each node answered with, in order of arrival."""
 
-    awaiting: dict[str, frozenset[str]] = attrs.field(factory=dict)
+    awaiting: dict[str, frozenset[str]] = {}
     """The members on which each node's answer depends."""
 
-    open: set[str] = attrs.field(factory=set)
+    open: set[str] = set()
     """Nodes that were asked and have not answered."""
 
-    faults: dict[str, str] = attrs.field(factory=dict)
+    faults: dict[str, str] = {}
     """Reason of each failure, by node."""
 
     spare: int = 0
     """Number of further nodes that could be asked."""
 
-    aside: set[str] = attrs.field(factory=set)
+    aside: set[str] = set()
     """Nodes that are asked only because another answer depends on them. They never count towards
     R."""
 

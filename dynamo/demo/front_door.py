@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Any
 
-import attrs
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol
@@ -242,7 +242,7 @@ class Visitor(Protocol):
         assert self._head is not None
         answer = answer_error(NotReady(why), self._head.path)
         if self._head.method == b"HEAD":
-            answer = attrs.evolve(answer, body=b"")
+            answer = replace(answer, body=b"")
         self.transport.write(self._door.site.response_bytes(answer, b"Connection: close\r\n"))
         self._end()
 

@@ -158,7 +158,7 @@ class LocalReplica:
             except Exception:
                 reply = _fault(Failure())
             replies.append(reply)
-            if isinstance(reply, Deferred):  # Most replies are there at once.
+            if not isinstance(reply, PeerReply):  # Most replies are there at once.
                 waiting[place] = reply
         if not waiting:
             done.callback(replies)

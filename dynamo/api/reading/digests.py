@@ -9,8 +9,9 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
+import msgspec
 from twisted.internet.defer import Deferred
 
 from dynamo.coordinator.requests import ByteSource
@@ -28,7 +29,7 @@ class Checksum(Protocol):
     def digest(self) -> bytes: ...
 
 
-class Claim(NamedTuple):
+class Claim(msgspec.Struct, frozen=True):
     """A digest that a client expects of its body."""
 
     algorithm: str

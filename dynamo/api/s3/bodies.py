@@ -16,7 +16,8 @@ import hashlib
 import hmac
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+
+import msgspec
 
 from dynamo.api.reading.digests import CheckedBody, Checksum, Claim, decode_digest
 from dynamo.api.s3.checksums import HEADER, SIZES, encoded, new_checksum
@@ -142,7 +143,7 @@ class FramedBody:
         return line.removesuffix(b"\r")
 
 
-class SentDigests(NamedTuple):
+class SentDigests(msgspec.Struct, frozen=True):
     """The digests of a body that a client has sent, or will send."""
 
     claims: Sequence[Claim] = ()

@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Container, Mapping
 from functools import partial
 
-import attrs
+from msgspec.structs import replace
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.reading.conditions import OF_WRITES, admit_condition, quote_tags
@@ -73,7 +73,7 @@ def store_object(
     return store.coordinator.put(
         call.bucket,
         call.key,
-        attrs.evolve(upload, notes=notes) if notes else upload,
+        replace(upload, notes=notes) if notes else upload,
         options=WRITES,
         condition=read_condition(call),
         attempt=read_attempt(call.request),

@@ -13,7 +13,6 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Any
 
-import attrs
 import msgspec
 
 from dynamo.api.server.conditional import RangeNotSatisfiable
@@ -142,8 +141,7 @@ STATUS_OF_CODE = {
 """Codes of `BadRequest` errors that have another status than 400."""
 
 
-@attrs.frozen
-class Answer:
+class Answer(msgspec.Struct, frozen=True):
     """A complete HTTP response. Content-Length, Date and Server are added when it is sent."""
 
     status: int

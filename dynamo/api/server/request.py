@@ -17,7 +17,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Any
 
-import attrs
+import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress
 from twisted.python.failure import Failure
@@ -40,8 +40,7 @@ SEND_BYTES = 256 * 1024
 """Bytes that are written at once. Before the next bytes, the client must have room for them."""
 
 
-@attrs.frozen
-class AuditNote:
+class AuditNote(msgspec.Struct, frozen=True):
     """Remarks of a handler about its request, for the audit log."""
 
     action: str = ""
@@ -172,7 +171,9 @@ class Request(WebRequest):
             if self.method != b"HEAD":
                 parts.append(body)
         self.channel.send(b"".join(parts))
-        self.finish()
+        if not self._disconnected:
+            self.finished = 1
+            self._cleanup()  # This is all that `finish` would do for such a response.
 
     def begin(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
         """Send the headers of a streamed response. They must include Content-Length."""

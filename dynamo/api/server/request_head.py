@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-import attrs
+import msgspec
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from dynamo.errors import BadRequest
@@ -54,8 +54,7 @@ REASONS = (
 """What the client is told, by the first pattern that is found in llhttp's complaint."""
 
 
-@attrs.define(slots=True, kw_only=True)
-class RequestHead:
+class RequestHead(msgspec.Struct, kw_only=True):
     """The request line and the headers of a request."""
 
     method: bytes

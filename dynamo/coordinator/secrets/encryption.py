@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final, Literal
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.coordinator.requests import Upload
 from dynamo.coordinator.secrets.sealing_key import SealingKeys
@@ -65,7 +66,7 @@ class Encryption:
         require_allowed(bucket, key)
         content_key = self.random_bytes(CONTENT_KEY_BYTES)
         meta = {**upload.meta, KEY_META: await self.wrap(content_key, key)}
-        return attrs.evolve(upload, meta=meta, encrypt=crypt_from(content_key, NO_NONCE))
+        return replace(upload, meta=meta, encrypt=crypt_from(content_key, NO_NONCE))
 
     async def wrap(self, content_key: bytes, key: bytes) -> str:
         """Return the value of `KEY_META`. `key` is a customer key or `CLUSTER_KEY`."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-import attrs
+from msgspec.structs import replace
 
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import (
@@ -145,7 +145,7 @@ async def remove_version(
         write = coordinator.bodies.write_id(attempt)
         draft = version.removal(write, writer.hybrid.tick(writer.wall_ms()))
     seen = Record({version.actor: version.counter})
-    place = attrs.evolve(found, record=seen)
+    place = replace(found, record=seen)
     await replace_version(coordinator, place, draft, options=options, attempt=attempt, left=left)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.coordinator.requests import WriteOrder, WriteResult, stays, to_the_end
 from dynamo.coordinator.versioning.file_versions import FileVersions
@@ -33,18 +34,18 @@ class VersionWriter:
         began = self.writer.clock.seconds()
         place = await self.versions.place(bucket.bucket_id, order.terms, key, versioning, attempt)
         record = record_key(key, place.version_id).encode()
-        placed = attrs.evolve(order, key=record, after=place.after)
+        placed = replace(order, key=record, after=place.after)
         if not place.is_new:
             if attempt is not None:
-                placed = attrs.evolve(placed, attempt=attrs.evolve(attempt, first=False))
+                placed = replace(placed, attempt=replace(attempt, first=False))
             written = await self.writer.write(placed)
-            return attrs.evolve(written, version_id=place.version_id)
+            return replace(written, version_id=place.version_id)
         # Nobody else writes this record, so no other node has to be asked for stamps or dots.
         terms = attrs.evolve(order.terms, keeps_latest=False)
-        placed = attrs.evolve(placed, terms=terms, context={}, attempt=None)
+        placed = replace(placed, terms=terms, context={}, attempt=None)
         if attempt is None:
             written = await self.writer.write(placed)
-            return attrs.evolve(written, version_id=place.version_id)
+            return replace(written, version_id=place.version_id)
 
         async def store_once(write: bytes, *, is_first: bool) -> WriteResult:
             # Until all tries are compared, the nodes remember it if a client has deleted one.
@@ -54,7 +55,7 @@ class VersionWriter:
                 written, version_id = await self.writer.write(placed), place.version_id
                 if self.writer.clock.seconds() - began > RETRIED_S or not is_first:
                     version_id = await self._keep_one_try(order, key, write, version_id)
-                return attrs.evolve(written, version_id=version_id)
+                return replace(written, version_id=version_id)
             finally:
                 grace.leave(since)
 
@@ -76,9 +77,7 @@ class VersionWriter:
             if any(version.write == write for version in record.siblings()):
                 place = record_key(key, version_id).encode()
                 await self.delete(
-                    attrs.evolve(
-                        order, key=place, draft=None, context=None, attempt=None, left=stays
-                    )
+                    replace(order, key=place, draft=None, context=None, attempt=None, left=stays)
                 )
         if not tries:
             return made

@@ -8,7 +8,7 @@ import re
 from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 
-import attrs
+from msgspec.structs import replace
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.s3.bodies import ObjectBody, SentDigests
@@ -94,7 +94,7 @@ async def _store(
             KEY_META: upload.version.meta[KEY_META],
             NONCE_META: base64.b64encode(nonce).decode(),
         }
-    body = attrs.evolve(part, meta=meta, encrypt=encrypt, is_plain=True, in_chunks=True)
+    body = replace(part, meta=meta, encrypt=encrypt, is_plain=True, in_chunks=True)
     attempt = read_attempt(call.request)
     return await store_for_upload(store, call, upload.part(number), body, attempt)
 
