@@ -16,7 +16,7 @@ from collections.abc import (
 from typing import Literal
 
 import attrs
-import msgspec
+from msgspec.structs import replace
 
 from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.coordinator.buckets.bucket_closing import BucketClosing
@@ -368,7 +368,7 @@ class Coordinator:
         disk.
         """
         self._require_joined()
-        return attrs.evolve(upload, body=await self.bodies.stage(upload))
+        return replace(upload, body=await self.bodies.stage(upload))
 
     async def delete(
         self,
@@ -403,7 +403,7 @@ class Coordinator:
             return await self._delete(order)
         write = self.bodies.write_id(attempt)
         return await self.version_writer.store(
-            found, key, attrs.evolve(order, draft=make_delete_marker(write))
+            found, key, replace(order, draft=make_delete_marker(write))
         )
 
     async def _delete(self, order: WriteOrder) -> WriteResult:
@@ -415,7 +415,7 @@ class Coordinator:
                 shown = await self.reader.shown_context(order.bucket_id, order.key, order.terms)
             finally:
                 grace.leave(since)
-            order = attrs.evolve(order, context=shown)
+            order = replace(order, context=shown)
         return await self.writer.write(order)
 
     async def get(
@@ -646,14 +646,14 @@ class Coordinator:
 def _as_shown(version: Version) -> Version:
     """Return the current version of a file as a read shows it. A delete marker is deleted."""
     if is_delete_marker(version):
-        return msgspec.structs.replace(version, deleted=True, stripped=False)
+        return replace(version, deleted=True, stripped=False)
     return version
 
 
 def _without_marker(found: ReadResult) -> ReadResult:
     """Return the read of a current version. The version `null` may have become a delete marker."""
     shown = tuple(map(_as_shown, found.record.versions))
-    return attrs.evolve(found, record=msgspec.structs.replace(found.record, versions=shown))
+    return replace(found, record=replace(found.record, versions=shown))
 
 
 def _keeps_versions(bucket: Bucket, key: str) -> bool:

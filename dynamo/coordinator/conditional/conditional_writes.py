@@ -13,6 +13,7 @@ from random import Random
 from typing import TypeVar
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from dynamo.coordinator.conditional.rounds import Round, RoundLost
@@ -251,7 +252,7 @@ class ConditionalWriter:
             )
             version_id, record = tries[0] if tries else ("", record)
         acks = {name: copy.context for name, copy in one.copies.items()}
-        return attrs.evolve(self._result(request, record, acks, version_id), is_repeated=True)
+        return replace(self._result(request, record, acks, version_id), is_repeated=True)
 
     def _result(
         self, request: _Request, record: Record, acks: Mapping[str, Context], version_id: str
