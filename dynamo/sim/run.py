@@ -20,7 +20,7 @@ from dynamo.sim.clients import workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
 from dynamo.sim.clients.races import Races
-from dynamo.sim.faults import faults, scenarios, sleeps
+from dynamo.sim.faults import faults, hosts, scenarios, sleeps
 from dynamo.sim.faults.faults import FAILURES, Faults
 from dynamo.sim.faults.network import LINK_KINDS
 from dynamo.sim.faults.ring_changes import STAYING_MIN
@@ -46,6 +46,9 @@ HINTS_ALONE_SHARE = 0.2
 CHANGES_SHARE = 0.5
 READS_MEND_SHARE = 0.5
 REBORN_SHARE = 0.15
+PROCESSES_SHARE = 0.25
+SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
+"""Runs with several processes on a host have fewer hosts and are shorter, so they cost the same."""
 MEMBERS_MAX, HOSTS_MAX = 5, 7
 """In runs with changes of the ring: most members at the start, and most machines in all."""
 
@@ -105,13 +108,24 @@ class _RunStage:
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Return the plan of a seed. If `size` or `seconds` is 0, the seed decides it too."""
+    if not has_processes(seed):
+        return _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
+    rng = Random(f"{seed}:processes")
+    size = size or rng.choice(SIZES_WITH_PROCESSES)
+    seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
+    drawn = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
+    names = [f"n{number}" for number in range(1, drawn.size + 1)]
+    return hosts.spread(rng, drawn, names, links=hints_alone(seed))
+
+
+def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Plan:
     rng = Random(f"{seed}:plan")
     size = size or rng.choice(SIZES)
     seconds = seconds or round(rng.uniform(80.0, 110.0), 3)
     founders = 0
     if changes(seed):
         founders = min(size, MEMBERS_MAX)
-        size = min(founders + rng.choice((1, 2, 2)), HOSTS_MAX)
+        size = min(founders + rng.choice((1, 2, 2)), hosts_max)
     names = tuple([f"n{number}" for number in range(1, size + 1)])
     stage = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_alone(seed))
     scenes = scenarios.draw(
@@ -226,6 +240,12 @@ def changes(seed: int) -> bool:
     return Random(f"{seed}:ring").random() < CHANGES_SHARE
 
 
+def has_processes(seed: int) -> bool:
+    """Return whether hosts have several processes in this run."""
+    # With this number, no seed that is known to find a mutant of single processes is among them.
+    return Random(f"{seed}:hosts:356").random() < PROCESSES_SHARE
+
+
 def has_races(seed: int) -> bool:
     """Return whether clients race for files with conditional writes in this run."""
     return Random(f"{seed}:conditions").random() < RACES_SHARE
@@ -282,6 +302,8 @@ def run(
             settings=settings(plan.seed),
             traced=traced,
             write=write,
+            processes=plan.processes,
+            room=plan.room,
         )
         tally = Tally()
         with Listener(world, tally):
@@ -331,7 +353,7 @@ class _Run:
             self._settle()
         return Outcome(
             seed=self._plan.seed,
-            size=self._plan.size,
+            size=max(self._plan.size, sum(self._plan.processes.values())),
             seconds=world.schedule.now - world.began,
             operations=self._notes.counts,
             faults=self._faults.injected,

@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
+from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
+from dynamo.sim.faults.hosts import Supervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
 from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
 from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
@@ -231,6 +233,10 @@ def _between(rng: Random, least: float, most: float) -> float:
     return float(least * (most / least) ** rng.random())
 
 
+def _is_minority(some: Iterable[str], everybody: Iterable[str]) -> bool:
+    return 2 * len(hosts_of(some)) < len(hosts_of(everybody))
+
+
 class Watched(Protocol):
     """The oracle, which knows the true state of the cluster, as far as faults use it."""
 
@@ -252,6 +258,10 @@ class Watched(Protocol):
 
     def joins(self, name: str) -> None:
         """Report a node that is about to join."""
+        ...
+
+    def goes(self, name: str) -> None:
+        """Report a node that is in no ring, and will not join any more."""
         ...
 
     def serves(self, text: str) -> None:
@@ -277,6 +287,11 @@ class Faults:
             links_well=self._are_links_well,
             wrong=oracle.serves,
         )
+        if len(world.names) > len(world.counts):
+            supervisor = Supervisor(
+                world, self._processes, oracle.layout, oracle.joins, oracle.goes
+            )
+            world.schedule.callLater(0.0, supervisor.look)
         self._active: dict[int, PlannedFault] = {}
         """The faults in progress, by number."""
         self._numbers = count()
@@ -303,7 +318,7 @@ class Faults:
             return ()
         present = self._world.present()
         away = tuple([name for name in active[0].targets if name in present])
-        return away if 2 * len(away) < len(present) else ()
+        return away if _is_minority(away, present) else ()
 
     def heal(self) -> None:
         """End all faults, start all nodes that are down, and let no other fault begin.
@@ -316,7 +331,7 @@ class Faults:
         names = self._world.present()
         cut_off = [f.targets for f in self._active.values() if f.kind == "partition"]
         few = [
-            targets if 2 * len(targets) < len(names) else sorted(set(names) - set(targets))
+            targets if _is_minority(targets, names) else sorted(set(names) - set(targets))
             for targets in ([t for t in cut if t in names] for cut in cut_off)
         ]
         for number in list(self._active):
@@ -332,7 +347,8 @@ class Faults:
         world = self._world
         self._back = [name for name in self._back if name not in world.absent]
         for name in list(self._back):
-            others = [h.node for h in world.hosts.values() if h.name != name and h.node is not None]
+            elsewhere = [h for h in world.hosts.values() if host_of(h.name) != host_of(name)]
+            others = [h.node for h in elsewhere if h.node is not None]
             drive = world.hosts[name].drive
             if drive.is_open and any(node.view.is_healthy(name) for node in others):
                 self._back.remove(name)

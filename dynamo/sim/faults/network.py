@@ -40,7 +40,7 @@ LINK_KINDS = {
 
 - for the first six kinds, one node with all its paths, or several nodes with the paths between
   them;
-- for the kinds of a firewall, one node;
+- for the kinds of a firewall, the processes of one host;
 - for `bridge`, the node that reaches both groups, and then one of the groups;
 - for `partition` and `one_way`, one of the two groups.
 """
@@ -75,8 +75,8 @@ class Links:
             self._own.setdefault(path, (path.latency, path.jitter, path.bandwidth))
             self._on.setdefault(path, {})[number] = fault
             self._follow(path)
-        if fault.kind == "port_refuses":
-            self._reset_accepted(fault.targets[0])
+        for name in fault.targets if fault.kind == "port_refuses" else ():
+            self._reset_accepted(name)
         return "" if paths else "no such path"
 
     def end(self, number: int) -> None:

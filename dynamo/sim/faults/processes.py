@@ -43,7 +43,7 @@ class Processes:
         self.rising: dict[str, None] = {}
         """The nodes that should run but have not started yet."""
         self._on: dict[int, PlannedFault] = {}
-        self._starts: dict[int, int] = {}
+        self._starts: dict[tuple[int, str], int] = {}
         """The value of `Host.starts` when a fault began, which identifies the process it hit."""
         self._asked: dict[str, int] = {}
         """The same for each node that was asked to stop."""
@@ -63,8 +63,10 @@ class Processes:
         if not hosts or (len(hosts) < 2 and fault.kind == "crash_many"):
             return f"{', '.join(fault.targets)} down"
         self._on[number] = fault
+        if fault.kind.startswith("clock"):  # The processes of a host have one clock.
+            hosts = [self._world.hosts[name] for name in fault.targets]
         for host in hosts:
-            self._starts[number] = host.starts
+            self._starts[number, host.name] = host.starts
             self._begin(number, fault, host)
         return ""
 
@@ -151,7 +153,7 @@ class Processes:
         faults = [
             fault
             for number, fault in self._on.items()
-            if host.name in fault.targets and self._starts[number] == host.starts
+            if self._starts.get((number, host.name)) == host.starts
         ]
         machine = host.machine
         machine.burden = max((f.amount for f in faults if f.kind == "slow"), default=0.0)

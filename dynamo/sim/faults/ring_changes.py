@@ -4,7 +4,7 @@ weight.
 They are planned like faults, although they are none, so that they happen while other things fail.
 An operator requests each change over HTTP, and repeats the request until it is accepted or the
 planned time is over. A change that has begun then continues by itself. The ring always keeps at
-least `STAYING_MIN` members.
+least `STAYING_MIN` hosts. Each change concerns a host with all its processes.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import msgspec
 
+from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.faults.processes import RESTART_S, Processes
@@ -34,6 +35,7 @@ RING_KINDS = {
     "If `amount` < 0.6, it comes back with its old disk.",
     "replace": "A process is killed and, once it counts as dead, gets an empty disk.",
     "reweigh": "A node is stopped and started again with the weight `amount`.",
+    "recount": "A host is stopped and started again with `amount` processes.",
 }
 COMING = frozenset(("join", "rejoin"))
 GOING = frozenset(("leave", "remove"))
@@ -41,7 +43,7 @@ GOING = frozenset(("leave", "remove"))
 ACCEPTED = (200, 202)
 """Statuses of an answer to a change that a node has accepted."""
 STAYING_MIN = 3
-"""Members that the ring keeps at least."""
+"""Hosts that the ring keeps at least."""
 LOOK_S = 0.5
 """Seconds between two steps of the operator."""
 ASK_S = 6.0
@@ -139,10 +141,7 @@ class Rings:
         if not found:
             return f"{', '.join(fault.targets)} are in the cluster already"
         for name in found:
-            world.hosts[name].drive.wipe()
-            world.absent.pop(name)
-            world.since[name] = world.schedule.now
-            world.reweigh(name, 1.0)
+            world.admit(name)
             self._joins(name)
             self._processes.rise(name)
         if fault.kind == "rejoin":
@@ -150,10 +149,12 @@ class Rings:
         return ""
 
     def _is_spare(self, name: str) -> bool:
-        """Return True if a machine is outside the cluster and not in use."""
-        host = self._world.hosts[name]
-        idle = host.node is None and not host.drive.is_open and name not in self._processes.owner
-        return name in self._world.absent and idle
+        """Return True if a host is outside the cluster and not in use."""
+        world = self._world
+        return not world.present_of(name) and not any(
+            host.node is not None or host.drive.is_open or host.name in self._processes.owner
+            for host in map(world.hosts.__getitem__, world.processes_of(name))
+        )
 
     def _crash(self, number: int, name: str) -> None:
         change, host = self._on.get(number), self._world.hosts[name]
@@ -167,10 +168,13 @@ class Rings:
     def _take(self, number: int, change: _Change) -> str:
         fault = change.fault
         name = fault.targets[0]
-        hosts = self._processes.free(fault)
-        layout = self._layout()
-        staying = [m.name for m in layout.next_members if not self._is_going(m.name)]
-        if not hosts or name not in staying or not layout.in_ring(name):
+        world, layout = self._world, self._layout()
+        members = world.present_of(name)
+        free = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
+        staying = [
+            h for h in hosts_of(m.name for m in layout.next_members) if not self._is_going(h)
+        ]
+        if len(free) < len(members) or name not in staying or not layout.in_ring(name):
             return f"{name} down or not in the ring"
         if fault.kind in GOING and len(staying) <= STAYING_MIN:
             return "too few members would stay"
@@ -179,10 +183,17 @@ class Rings:
         if fault.kind in ("remove", "replace") and not self._may_spoil(name):
             return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
-            self._processes.take_down(number, name, "kill")
-        elif fault.kind == "reweigh":
-            self._processes.take_down(number, name, "stop")
-            self._world.reweigh(name, round(fault.amount, 1))
+            for member in members:
+                self._processes.take_down(number, member, "kill")
+        elif fault.kind in ("reweigh", "recount"):
+            weight = world.hosts[name].config.node.weight
+            if fault.kind == "recount":
+                world.counts[name] = int(fault.amount)
+            else:
+                weight = round(fault.amount, 1)
+            for member in members:
+                self._processes.take_down(number, member, "stop")
+                world.reweigh(member, weight)
         return ""
 
     def _is_going(self, name: str) -> bool:
@@ -197,8 +208,8 @@ class Rings:
         )
 
     def _are_most_there(self, layout: Layout, name: str) -> bool:
-        there = [m.name for m in layout.members if self._world.hosts[m.name].node is not None]
-        return 2 * len([n for n in there if n != name]) > len(layout.members)
+        there = [host for host in layout.hosts if self._world.hosts[host].node is not None]
+        return 2 * len([n for n in there if n != name]) > len(layout.hosts)
 
     # Steps of the operator while a change lasts.
 
@@ -231,7 +242,9 @@ class Rings:
 
         if not change.accepted and not change.asking and name not in self._world.absent:
             change.asking = True
-            self._ask(name, b"/v1/cluster/leave", {"force": True}, answered)
+            members = self._world.present_of(name)
+            asked = members[change.layout % len(members)]
+            self._ask(asked, b"/v1/cluster/leave", {"force": True}, answered)
 
     def _cancel(self, change: _Change, name: str) -> None:
         def answered(answer: Response) -> None:
@@ -248,20 +261,25 @@ class Rings:
         if name in self._world.absent:
             self._bring_back(number, change, name)
         elif not change.accepted and not change.asking and self._is_held_dead(name):
-            there = [n for n in self._world.running() if n in self._world.members and n != name]
+            others = [n for n in self._world.running() if host_of(n) != name]
+            there = [n for n in others if n in self._world.members]
             if there:
                 change.asking = True
                 told = {"name": name, "force": True}
                 self._ask(there[number % len(there)], b"/v1/cluster/remove", told, answered)
 
     def _is_held_dead(self, name: str) -> bool:
-        """Return True if every other running node counts a member as dead."""
-        views = [h.node.view for h in self._world.hosts.values() if h.node and h.name != name]
-        return not any(view.is_healthy(name) or view.is_doubtful(name) for view in views)
+        """Return True if every other running node counts all processes of a host as dead."""
+        members = self._world.processes_of(name)
+        views = [
+            h.node.view for h in self._world.hosts.values() if h.node and h.name not in members
+        ]
+        return not any(view.is_healthy(n) or view.is_doubtful(n) for view in views for n in members)
 
     def _empty(self, name: str) -> None:
-        self._world.hosts[name].drive.wipe()
-        self._spoiled(name)
+        for member in dict.fromkeys((name, *self._world.present_of(name))):
+            self._world.hosts[member].drive.wipe()
+            self._spoiled(member)
 
     # Checks of a removed node that comes back with its old disk.
 

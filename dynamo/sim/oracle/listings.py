@@ -117,7 +117,8 @@ class ListingChecks:
             if answer is None or answer.status != 200:
                 self._broken(f"{node} did not answer GET /v1/cluster at rest")
                 continue
-            for member in msgspec.json.decode(answer.body)["members"]:
+            hosts = msgspec.json.decode(answer.body)["members"]
+            for member in (each for host in hosts for each in host.get("processes") or [host]):
                 if member["name"] == node:
                     self._count(node, (member["objects"], member["bytes"]))
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import attrs
 
 from dynamo.core.quorum import majority
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.record import Context
 from dynamo.errors import BadRequest
@@ -106,16 +107,19 @@ class OperationChecks:
         if any(write.id in (u.seen or ()) for u in self.history.at.get(write.place, ())):
             return  # The answer was late. Another client has read and replaced the version already.
         n, _, w = terms(write.bucket, self.members, w=write.w)
-        lost = sum(at >= write.begun for at in (*self.spoiled.values(), *self.departed.values()))
+        lost = sum(
+            len(hosts_of(node for node, at in losses.items() if at >= write.begun))
+            for losses in (self.spoiled, self.departed)
+        )
         have = self.holders(write)
         if have is None:
             return
         self.by_all_rings(write, have, lost)
-        if len(have) + lost >= w:
+        if len(hosts_of(have)) + lost >= w:
             self.tally.held("I10")
             return
         self._broken(
-            "I10",
+            "I10" if len(have) + lost < w else "I20",
             f"{write.id} of {name(write.place)} was acknowledged by {write.entry} with W={w} of "
             f"{n}, but {', '.join(have) or 'nobody'} has it on disk",
         )

@@ -9,6 +9,7 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.record import EMPTY
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.http_client import Response
@@ -78,11 +79,12 @@ class QuiescentChecks:
     # Convergence.
 
     def converged(self) -> None:
-        """Check that the owners are equal and that nothing is left over (I6, I16, I18)."""
+        """Check that the owners are equal and that nothing is left over (I6, I16, I18, I20)."""
         registry = self.registry
         rows = self._rows()
         self.rings.uncleared(rows)
         self._alike(rows, "at rest")
+        self._on_different_hosts(rows)
         for host, mirror in registry.mirrors.items():
             kept = [row for row in mirror.held if not registry.is_gone(row)]
             if mirror.hints and kept:
@@ -115,6 +117,15 @@ class QuiescentChecks:
                 for owner in self.owners(row)
             )
             self._broken("I6", f"owners of {self.registry.told(row)} differ {when}: {states}")
+
+    def _on_different_hosts(self, rows: Iterable[bytes]) -> None:
+        registry = self.registry
+        for row in rows:
+            holders = [name for name, mirror in registry.mirrors.items() if mirror.records.get(row)]
+            if len(hosts_of(holders)) == len(holders) or registry.is_gone(row):
+                self.live.tally.held("I20")
+            else:
+                self._broken("I20", f"{', '.join(holders)} have {registry.told(row)} at rest")
 
     def _timers(self, host: str) -> None:
         """Check that a node at rest has few pending calls (I18).
@@ -313,7 +324,7 @@ class QuiescentChecks:
         for number, place in enumerate(sorted(self.live.history.at)):
             if place[0] not in BUCKETS:
                 continue
-            n = terms(place[0], len(self.world.members))[0]
+            n = terms(place[0], len(hosts_of(self.world.members)))[0]
             for turn, node in enumerate(self.world.running()):
                 work.append((node, place, 1 + (number + turn) % n))
         shown: dict[Place, frozenset[str]] = {}

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.sim.clients import requests
@@ -125,7 +126,7 @@ class RepairChecks:
         nothing."""
         registry = self.rest.registry
         counted = answer.header(b"x-dynamo-replicas").split(", ")
-        if not set(of.owners) <= set(counted):
+        if not set(hosts_of(of.owners)) <= set(counted):
             return
         for owner in of.owners:
             has = registry.mirrors[owner].records.get(of.row, EMPTY)

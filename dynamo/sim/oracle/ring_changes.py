@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 import attrs
 
 from dynamo.core.layout.layout import NONE, Layout
+from dynamo.core.ring.hosts import host_of, is_first, member_name
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.interfaces import ClusterView
@@ -114,7 +115,7 @@ class RingChecks:
             self.moving.go_over(before, {*self._unseen, *self.live.spoiled})
         for gone in before.names():
             if not layout.knows(gone) and gone not in self.world.absent:
-                self._departed(gone)
+                self.departed(gone)
         if layout.stage == "steady" or not before.version:
             # The owners have changed, so every row has to be compared again.
             rows = (row for mirror in self._registry.mirrors.values() for row in mirror.records)
@@ -181,8 +182,8 @@ class RingChecks:
     def why_not_steady(self) -> str:
         """Return what is missing until the ring is at rest, or "".
 
-        At rest, all nodes of the cluster use the same steady layout. It contains each of them with
-        the weight from its configuration.
+        At rest, all nodes of the cluster use the same steady layout. It contains each host with
+        the weight and the processes from its configuration.
         """
         latest, world = self.latest, self.world
         if latest.stage != "steady":
@@ -190,7 +191,12 @@ class RingChecks:
         behind = [n for n in world.present() if self._held.get(n) != latest]
         if behind:
             return f"{', '.join(behind)} have not adopted {latest}."
-        wanted = {n: world.hosts[n].config.node.weight for n in world.present()}
+        hosts = {name: world.hosts[name].config.node for name in world.present() if is_first(name)}
+        wanted = {
+            member_name(name, index): host.weight
+            for name, host in hosts.items()
+            for index in range(host.processes)
+        }
         weights = {m.name: m.weight for m in latest.members}
         return "" if wanted == weights else f"The weights are {weights}, but should be {wanted}."
 
@@ -206,7 +212,7 @@ class RingChecks:
         """
         if write.quorum not in (None, "strict") or BUCKETS[write.bucket].quorum != "strict":
             return
-        n, r, w = terms(write.bucket, len(self.latest.members), w=write.w)
+        n, r, w = terms(write.bucket, len(self.latest.hosts), w=write.w)
         if self.latest.version and self.latest_at <= write.begun - MARGIN_S and r + w > n:
             self._have_it(write, set(holders), excused, self.rings()[:1])
         if not self.latest.second_members or self.adopted_at > write.begun - MARGIN_S:
@@ -221,7 +227,7 @@ class RingChecks:
         for _, row in self._registry.rows(write.place):
             for ring in rings:
                 owners = self._owners(ring, row)
-                _, _, w = terms(write.bucket, len(ring.members), w=write.w)
+                _, _, w = terms(write.bucket, len(ring.hosts), w=write.w)
                 there = [owner for owner in owners if owner in have]
                 if owners and len(there) + excused < w:
                     self._broken(
@@ -240,7 +246,7 @@ class RingChecks:
         ring = self._ring(layout.members)
         for place, writes in self.live.history.at.items():
             if place[0] in BUCKETS and BUCKETS[place[0]].quorum == "strict":
-                n, r, w = terms(place[0], len(ring.members))
+                n, r, w = terms(place[0], len(ring.hosts))
                 for v in causality.owed(writes):
                     if self._counts(v, r, w, n) and not v.replaced:
                         self._is_with(v, ring, r)
@@ -302,7 +308,7 @@ class RingChecks:
 
     # Nodes that leave.
 
-    def _departed(self, gone: str) -> None:
+    def departed(self, gone: str) -> None:
         """Stop following a node that has left the ring, and check that its data is on other
         drives."""
         registry, world = self._registry, self.world
@@ -394,9 +400,10 @@ class RingChecks:
 
 
 def _is_seen(name: str, views: Sequence[ClusterView]) -> bool:
-    """Return True if at least half of the other nodes believe that a member is up or suspect."""
-    others = [view for view in views if view.name != name]
-    return 2 * sum(_sees(view, name) for view in others) >= len(others)
+    """Return True if at least half of the other hosts believe that a member is up or suspect."""
+    others = [view for view in views if host_of(view.name) != host_of(name)]
+    seeing = {host_of(view.name) for view in others if _sees(view, name)}
+    return 2 * len(seeing) >= len({host_of(view.name) for view in others})
 
 
 def _sees(view: ClusterView, name: str) -> bool:

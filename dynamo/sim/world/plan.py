@@ -82,7 +82,7 @@ class Plan:
     seed: int
 
     size: int
-    """Number of machines for nodes."""
+    """Number of hosts."""
 
     clients: int
     """Number of clients."""
@@ -96,3 +96,9 @@ class Plan:
 
     founders: int = 0
     """Number of nodes that found the cluster, if the ring changes during the run. Otherwise 0."""
+
+    processes: dict[str, int] = attrs.field(factory=dict)
+    """The number of processes with which each host begins. Empty if all have one."""
+
+    room: int = 1
+    """The number of processes that a host may get during the run."""

@@ -183,6 +183,17 @@ class World:
         host = self.hosts[name]
         host.config = self._config(name, host.machine.ip, weight)
 
+    def present_of(self, host: str) -> list[str]:
+        """Return the processes of a host that belong to the cluster, running or not."""
+        return [name for name in self._by_host[host] if name not in self.absent]
+
+    def admit(self, name: str, weight: float = 1.0) -> None:
+        """Let a node belong to the cluster from now on, with an empty disk. It does not run yet."""
+        self.hosts[name].drive.wipe()
+        self.absent.pop(name)
+        self.since[name] = self.schedule.now
+        self.reweigh(name, weight)
+
     # The nodes.
 
     def start(self, name: str) -> bool:
