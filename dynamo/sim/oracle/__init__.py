@@ -151,6 +151,10 @@ INVARIANTS: dict[str, Description] = {
         "reads, writes and deletes of a file explains every answer. A conditional write makes at "
         "most one version, however often it is repeated, and none if it got 412 or 404."
     ),
+    "I20": Description(
+        "Copies lie on different hosts. At rest, no host has a record twice. The W nodes that have "
+        "an acknowledged write run on W hosts."
+    ),
 }
 """The promises that every run must keep, by the name that reports use.
 
@@ -172,7 +176,7 @@ class Oracle:
         self.tally = tally
         self.registry = DiskRegistry(history, tally, self._now)
         self.live = OperationChecks(
-            history, self.registry, tally, self._now, self._calm_since, len(world.names)
+            history, self.registry, tally, self._now, self._calm_since, len(world.counts)
         )
         self.rings = RingChecks(world, self.live)
         self._trees = TreeChecks(self.rings)
@@ -244,6 +248,10 @@ class Oracle:
     def joins(self, name: str) -> None:
         """Follow a machine that joins the cluster with an empty drive."""
         self.watch(self.world.hosts[name])
+
+    def goes(self, name: str) -> None:
+        """Stop following a node that is in no ring, and check that it takes nothing along."""
+        self.rings.departed(name)
 
     def serves(self, text: str) -> None:
         """Report that a node serves requests although it is in no ring."""
