@@ -54,10 +54,9 @@ def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
     alive = len(hosts) - len(gone)
     # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough nodes are up.
     owners_needed = reads if defaults.quorum == "strict" or alive < reads else 1
-    roles = {view.layout.role(name) for name in (view.name, *hosts.get(me, ()))}
     return Snapshot(
         name=me,
-        role="active" if "active" in roles else view.layout.role(view.name),
+        role=view.layout.role(me),
         copies=n,
         needed=max(reads, writes),
         members=len(hosts),

@@ -99,6 +99,9 @@ class RingApi:
         await self.view.refresh()
         layout, members = layout_of(self.view), {m.name: m for m in self.view.members()}
         words = {name: str(member.liveness) for name, member in members.items()}
+        # A node that runs already has told how many processes it has.
+        count = len(by_host(members).get(change.name, ()))
+        change = msgspec.structs.replace(change, processes=max(count, 1))
         wanted = members_after(change, layout, _joiner(change.name, members))
         # The node that is to join need not be running yet. The plan counts it as up.
         alive = {m.name for m in wanted if m.name not in words or words[m.name] in HERE}

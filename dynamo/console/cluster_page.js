@@ -2,6 +2,7 @@
 import {html} from "./vendor/lit-html.js";
 import {cluster} from "./cluster_state.js";
 import {clusterRing} from "./cluster_ring.js";
+import {deliveriesCard} from "./deliveries.js";
 import {happenedList} from "./happened.js";
 import {headline} from "./headline.js";
 import {nodesTable} from "./nodes_table.js";
@@ -16,7 +17,7 @@ export function show() {
     <div class="cluster-page">
       ${clusterRing()}
       <div class="column">
-        ${traffic()}${nodesTable()}${roomCard()}
+        ${traffic()}${nodesTable()}${deliveriesCard()}${roomCard()}
         <section class="card" aria-labelledby="happened-title">
           <div class="card-head"><h2 id="happened-title">What happened</h2><a href="#/activity">all</a></div>
           ${happenedList(cluster.happened.slice(0, HAPPENED))}

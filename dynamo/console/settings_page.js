@@ -1,6 +1,7 @@
 // The settings of a bucket. Each is a sentence, with a button that changes it.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
+import {deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {linkTo, readable} from "./file_names.js";
@@ -40,7 +41,7 @@ export function show([name = ""]) {
     <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
       <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
     ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
-    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, sites, encryption, copies].map(part => part(bucket))}</div>`
+    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, sites, encryption, copies, deliveries].map(part => part(bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
 }
@@ -117,3 +118,8 @@ const encryption = ({encryption: isOn}) => setting(
 const copies = ({n, conflicts}) => setting(
   {name: "Copies", term: "Replication", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
   explained(`If two clients write a file at once, ${conflicts === "latest" ? "the newest version counts" : "both versions stay until somebody chooses"}.`));
+
+function deliveries({name}) {
+  const list = deliveriesOf(name);
+  return list ? setting({name: "Sent elsewhere", term: "Notifications, mirrors", state: "Its changes are sent on", isOn: true}, list) : nothing;
+}

@@ -178,6 +178,7 @@ class SelfCheck:
         return attrs.evolve(
             look_at_members(self.view, self.defaults),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
+            unused_processes=self.view.why_fewer_processes(),
             api=str(self.identity.config.advertise.api),
             has_tls="clients" in self.certificates,
             neighbours=tuple(self._neighbours()),

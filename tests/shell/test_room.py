@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dynamo.cli.room import room_sentences
+from dynamo.cli.reports.room import room_sentences
 from dynamo.storage.disk.disk import RESERVE_BYTES
 from dynamo.storage.state.room_store import ROOM
 from dynamo.wire.node_info import DiskSpace

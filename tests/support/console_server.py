@@ -15,6 +15,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+import msgspec
+
 from dynamo.api.console_api import load_files, read_files
 from tests.support.made_up_cluster import MadeUpCluster
 
@@ -132,6 +134,11 @@ class Handler(BaseHTTPRequestHandler):
                 ("cluster" | "keys" | "ring" | "problems" | "background" | "repair") as name,
             ]:
                 return getattr(cluster, name)()
+            case ["v1", "deliveries"]:
+                return {"deliveries": msgspec.to_builtins(cluster.deliveries)}
+            case ["v1", "buckets", bucket, "deliveries"]:
+                found = [each for each in cluster.deliveries if each.bucket == bucket]
+                return {"deliveries": msgspec.to_builtins(found)}
             case ["v1", "ring", "plan"]:
                 return cluster.plan(*given.popitem())
             case ["v1", "ring", bucket, *key]:
@@ -228,9 +235,12 @@ def main() -> None:
     parser.add_argument("--away", nargs="*", default=[], help="members that are away")
     parser.add_argument("--joins", help="a member that joins")
     parser.add_argument("--demo", action="store_true", help="play a demo, with its buttons")
+    parser.add_argument("--sends", action="store_true", help="have webhooks and mirrors")
     given = parser.parse_args()
     cluster = MadeUpCluster(given.members, given.partitions, zones=max(3, given.members // 100))
     cluster.tell_past()
+    if given.sends:
+        cluster.send_elsewhere()
     if given.demo:
         cluster.demo = dict.fromkeys(cluster.members, "running")
     for name in given.away:

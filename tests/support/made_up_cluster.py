@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from dynamo.core.delivery.deliveries import DeliveryStatus
 from dynamo.core.problems.rules import find_problems
 from dynamo.core.problems.snapshot import Neighbour, Partitions, Problem, Snapshot
 from dynamo.core.ring.hosts import member_name
@@ -26,6 +27,24 @@ Publish = Callable[[str, Any], None]
 
 def iso(at: datetime) -> str:
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def made_up_deliveries(now: float, name: str = "thumbnails") -> list[DeliveryStatus]:
+    """Return a delivery in each state. The webhook `name` has failed for three minutes."""
+    ms, why = int(now * 1000), "Nothing listens at thumbs.example:9000."
+    hook = {"kind": "webhook", "id": "1", "address": "http://thumbs.example:9000/new"}
+    mirror = {"kind": "copy", "id": "2", "target": "site-b", "address": "https://b.example:9001"}
+    worked = {"sent": 8204, "last_success_ms": ms - 2000}
+    fails = {"failing_since_ms": ms - 180_000, "last_error": why, "last_error_ms": ms}
+    refuses = {"refused": 1, "refused_keys": (name,), "last_error": "It answered with status 400."}
+    waits = {"waiting": 1000, "has_more": True, "behind_s": 185.0}
+    return [
+        DeliveryStatus(bucket="backups", state="current", **mirror, **worked),
+        DeliveryStatus(bucket="photos", state="sending", **mirror, **worked, **waits, **refuses),
+        DeliveryStatus(bucket="photos", state="failing", target=name, **hook, **fails, **waits),
+        DeliveryStatus(bucket="logs", state="unserved", kind="webhook", id="3", target="search"),
+        DeliveryStatus(bucket="site", state="unknown", target="cache", **hook),
+    ]
 
 
 class MadeUpCluster:
@@ -49,6 +68,7 @@ class MadeUpCluster:
         self.paused: set[str] = set()
         self.happened: deque[dict[str, Any]] = deque(maxlen=1000)
         self.failed = 0
+        self.deliveries: list[DeliveryStatus] = []
         self.demo: dict[str, str] | None = None
         """The state of each process, if this plays a demo."""
         self.visitor = "everybody"
@@ -169,6 +189,8 @@ class MadeUpCluster:
                 for name in gone
             ),
             paused=tuple(sorted(self.paused)),
+            deliveries=tuple(self.deliveries),
+            now=now.timestamp(),
         )
         told = [self._told(problem, now) for problem in find_problems(seen)]
         return {"problems": told, "partitions": msgspec.to_builtins(_fields(partitions))}
@@ -300,6 +322,10 @@ class MadeUpCluster:
             ),
         ):
             self.happen(kind, node, text, datetime.now(UTC) - timedelta(hours=hours))
+
+    def send_elsewhere(self, name: str = "thumbnails") -> None:
+        """Let buckets be sent to webhooks and mirrors, of which the webhook `name` fails."""
+        self.deliveries = made_up_deliveries(self.began.timestamp(), name)
 
     def split(self, name: str, count: int, away: int = 0) -> None:
         """Let a node have several processes, of which the last ones are `away`."""

@@ -17,7 +17,8 @@ from dynamo.cli.health import (
     processes_of,
     state_of,
 )
-from dynamo.cli.room import room_sentences
+from dynamo.cli.reports.deliveries import print_deliveries
+from dynamo.cli.reports.room import room_sentences
 from dynamo.cli.session import Session, with_cluster
 from dynamo.cli.terminal import STYLES, print_table, print_text
 from dynamo.cli.words import MISSING, names, number, plural, printable
@@ -29,15 +30,16 @@ HEAD = ("NODE", "ZONE", "STATE", "DISK", "COPIES", "KEEPS", "VERSION")
 
 
 @click.command()
-@click.option("--all", "everybody", is_flag=True, help="List all nodes, also if they are well.")
+@click.option("--all", "everybody", is_flag=True, help="List all nodes, webhooks and mirrors.")
 @click.option("--processes", is_flag=True, help="List all nodes, and below each its processes.")
 @with_cluster
 def command(session: Session, everybody: bool, processes: bool) -> None:
     """Say if the cluster is well, who is in it, and how much room it has.
 
     COPIES counts the files of which a node has a copy. KEEPS counts the writes that it keeps for
-    nodes that are away. The exit status is 0 if all is well, 10 if somebody should act, and 11 if
-    files cannot be read or written, or may be lost.
+    nodes that are away. A second table has the buckets that are sent to webhooks or mirrors. The
+    exit status is 0 if all is well, 10 if somebody should act, and 11 if files cannot be read or
+    written, or may be lost.
     """
     client = session.client()
     answer = client.cluster()
@@ -58,6 +60,9 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_nodes(members, away, everybody or processes, processes)
     if cluster.get("change"):
         print_text(change_text(cluster["change"]))
+    sent = client.ask("GET", "/v1/deliveries", accept=(404,))
+    if sent.status == 200:
+        print_deliveries(sent.json()["deliveries"], now, everything=everybody)
     room = client.ask("GET", "/v1/room", accept=(404,))  # Earlier releases do not know it.
     for line in room_sentences(room.json()) if room.status == 200 else ():
         print_text(line)

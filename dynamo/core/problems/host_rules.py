@@ -40,6 +40,7 @@ OF_ANY_PROCESS = frozenset(
         "hints_stay",
         "many_versions",
         "tombstones_wait",
+        "processes_unused",
     )
 )
 """Problems that a host has once, and that perhaps only one of its processes knows of."""
@@ -83,6 +84,9 @@ def _as_host(name: str, processes: Sequence[Neighbour]) -> Neighbour:
 
 def process_problems(seen: Snapshot) -> Iterator[Problem]:
     """Yield a problem for each host that is up and lacks processes. `seen` has all members."""
+    if seen.unused_processes:
+        means = "No file is affected, but the node is slower than it could be."
+        yield Problem("processes_unused", "note", seen.name, seen.unused_processes, means)
     named = {other.name: other for other in seen.neighbours}
     missing = (n for n in seen.silent_processes if n in named)
     for host, names in by_host(n for n in missing if _is_out(named[n])).items():

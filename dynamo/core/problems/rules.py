@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from shlex import quote
 
 from dynamo.core.phrases import spoken_count, spoken_names
+from dynamo.core.problems.delivery_rules import delivery_problems
 from dynamo.core.problems.disk_rules import disk_problems
 from dynamo.core.problems.host_rules import look_at_log, process_problems, with_hosts
 from dynamo.core.problems.member_rules import member_problems, tcp_problems
@@ -50,7 +51,7 @@ def find_problems(seen: Snapshot) -> list[Problem]:
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
     found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
-    found += [*_waiting_problems(seen), *_exposure_problems(seen)]
+    found += [*_waiting_problems(seen), *_exposure_problems(seen), *delivery_problems(seen)]
     return sorted(found, key=urgency)
 
 

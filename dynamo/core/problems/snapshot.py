@@ -11,6 +11,7 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.core.delivery.deliveries import DeliveryStatus
 from dynamo.core.problems.set_aside import SetAside
 
 Severity = Literal["note", "warn", "bad"]
@@ -43,7 +44,7 @@ class Problem(msgspec.Struct, frozen=True):
 
     severity: Severity
     about: str
-    """Name of the node, task or zone that has the problem."""
+    """Name of the node, task, zone or target that has the problem."""
 
     says: str
     """Description of the problem."""
@@ -208,6 +209,9 @@ class Snapshot:
     silent_processes: tuple[str, ...] = ()
     """Processes of the other nodes of the ring, and of this one, that are not healthy now."""
 
+    unused_processes: str = ""
+    """The reason why the ring has fewer processes of this node than it runs, or ""."""
+
     partitions: Partitions = attrs.field(factory=Partitions)
     neighbours: tuple[Neighbour, ...] = ()
     disk: DiskState = attrs.field(factory=DiskState)
@@ -256,6 +260,12 @@ class Snapshot:
 
     certificates_end_s: Mapping[CertificateUse, float] = attrs.field(factory=dict)
     """Seconds for which each certificate of the node is still valid."""
+
+    deliveries: tuple[DeliveryStatus, ...] = ()
+    """The webhooks and mirrors of the whole cluster that may have a problem."""
+
+    now: float = 0.0
+    """Seconds since the epoch."""
 
     log_fault: str = ""
     """The reason why the log cannot be written, or "" if it can."""

@@ -1,0 +1,103 @@
+// What is sent where: webhooks and mirrors, how far behind each is, and what failed.
+import {html, nothing} from "./vendor/lit-html.js";
+import {get, pathOf} from "./api.js";
+import {now} from "./cluster_state.js";
+import {redraw} from "./drawing.js";
+import {readable} from "./file_names.js";
+import {count, duration, files, names} from "./format.js";
+
+const FRESH_MS = 3000;
+/** A cluster that sends nothing is asked less often. */
+const IDLE_MS = 15000;
+const FEW = 5;
+const MANY = 200;
+const DAY_MS = 86400000;
+/** The states, those that need somebody first, each with the class of its dot. */
+const DOTS = {failing: "full", unserved: "full", unknown: "silent", sending: "joining", current: "well"};
+
+/** What was last told under `path`. */
+let known = {path: null};
+let listed = FEW;
+
+/** Return the deliveries that a path lists. While somebody calls this, the node is asked again. */
+function follow(path) {
+  if (path !== known.path) known = {path, deliveries: [], error: null, isDue: true};
+  if (known.isDue) refresh(known);
+  return known.deliveries;
+}
+
+async function refresh(mine) {
+  mine.isDue = false;
+  try {
+    const {deliveries} = await get(mine.path, {signal: AbortSignal.timeout(IDLE_MS)});
+    Object.assign(mine, {deliveries: deliveries.sort(byNeed), error: null});
+  } catch (error) {
+    mine.error = error;
+  }
+  redraw();
+  setTimeout(() => {
+    mine.isDue = true;
+    redraw();
+  }, mine.deliveries.length ? FRESH_MS : IDLE_MS);
+}
+
+const rank = ({state, refused}) => Object.keys(DOTS).indexOf(state) * 2 + !refused;
+const byNeed = (a, b) => rank(a) - rank(b) || a.bucket.localeCompare(b.bucket) || a.target.localeCompare(b.target);
+
+/** Return the card of the Cluster page, or nothing if no bucket is sent anywhere. */
+export function deliveriesCard() {
+  const all = follow("v1/deliveries");
+  if (!all.length) return nothing;
+  const more = () => {
+    listed += MANY;
+    redraw();
+  };
+  return html`<section class="card" aria-labelledby="deliveries-title">
+    <div class="card-head"><h2 id="deliveries-title">Sent elsewhere</h2><span class="dim">webhooks and mirrors</span></div>
+    ${list(all.slice(0, listed))}
+    ${all.length > listed ? html`<div class="pager"><button @click=${more}>Show more (${count(all.length - listed)})</button></div>` : nothing}
+  </section>`;
+}
+
+/** Return the list of where one bucket is sent, or null if it is sent nowhere. */
+export function deliveriesOf(bucket) {
+  const all = follow(`${pathOf(bucket)}/deliveries`);
+  return all.length ? list(all) : null;
+}
+
+const list = deliveries => html`<ul class="deliveries">${deliveries.map(item)}</ul>
+  ${known.error ? html`<p class="warn">This may be old. ${known.error.message}</p>` : nothing}`;
+
+function item(delivery) {
+  const {bucket, kind, target, address, state, refused} = delivery;
+  const from = html`<a href=${`#/settings/${encodeURIComponent(bucket)}`}><bdi>${readable(bucket)}</bdi></a>`;
+  const to = html`<b><bdi>${readable(target)}</bdi></b>`;
+  return html`<li><i class=${`state ${refused ? "full" : DOTS[state]}`}></i><div>
+    <p>${kind === "copy" ? html`${from} is mirrored to ${to}` : html`${from} tells its changes to the webhook ${to}`}
+      <bdi class="dim">${readable(address)}</bdi></p>
+    <p class="dim">${progress(delivery)}</p>
+    ${failures(delivery).map(text => html`<p class="warn">${text}</p>`)}</div></li>`;
+}
+
+const since = ms => duration(Math.max(0, now() - ms) / 1000);
+const changes = number => `${count(number)} change${number === 1 ? "" : "s"}`;
+
+/** Return sentences on how far a delivery is. */
+function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, last_success_ms: success}) {
+  if (state === "unserved") return "Nothing is sent.";
+  if (state === "unknown") return "The node that sends it has not said how far it is.";
+  const done = sent ? `${changes(sent)} sent${success ? `, the last ${since(success)} ago` : ""}.` : "Nothing was sent yet.";
+  if (state === "current") return `Up to date. ${done}`;
+  const left = waiting ? `${hasMore ? "more than " : ""}${changes(waiting)} to send` : "changes wait";
+  return `${behind >= 1 ? `${duration(behind)} behind` : "Sending"}: ${left}. ${done}`;
+}
+
+/** Return a sentence for each thing that is wrong. */
+function failures({state, failing_since_ms: failing, last_error: error, refused, refused_keys: keys, gap_ms: gap}) {
+  return [
+    state === "failing" && html`It has failed for ${since(failing)}, and is tried again. <bdi>${readable(error)}</bdi>`,
+    state === "unserved" && "No node that is up knows this target.",
+    refused && html`It refuses ${files(refused)}: <bdi>${names(keys.map(readable))}</bdi>. ${state === "failing" ? "" : readable(error)}`,
+    gap && now() - gap < DAY_MS && `It was too far behind ${since(gap)} ago, and may have missed deletes.`,
+  ].filter(Boolean);
+}

@@ -1,0 +1,115 @@
+"""Rules that find problems of webhooks and of mirrors.
+
+A target has each problem once, however many buckets are sent to it. All nodes say the same
+sentence, so numbers that change stand only in what the problem means.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+from dynamo.core.delivery.deliveries import DeliveryStatus
+from dynamo.core.phrases import spoken_count, spoken_names, spoken_time
+from dynamo.core.problems.snapshot import Problem, Remedy, Severity, Snapshot
+
+FAILS_S = 5.0
+"""Seconds for which a target must have failed. A single failure is no problem."""
+
+BEHIND_S = 300.0
+"""Seconds for which a change must have waited at a target that works."""
+
+GAP_S = 86400.0
+"""Seconds for which a gap in the feed is reported."""
+
+NOUNS = {"webhook": "webhook", "copy": "mirror"}
+
+_CHECK = {
+    "webhook": "Start the receiver, or correct its URL under events.webhooks.",
+    "copy": "Check that the other store is up, and that it accepts the key of this remote.",
+}
+_ALLOW = {
+    "webhook": "Add it under events.webhooks on the nodes and restart them, or take it out of the "
+    "bucket's notification configuration.",
+    "copy": "Add the remote again with `dynamo remote add`, or end the mirror with `dynamo mirror "
+    "rm`.",
+}
+
+Statuses = Sequence[DeliveryStatus]
+Words = tuple[str, str, str]
+"""What is the matter with a target, what that means, and what to do."""
+
+
+def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the problems of all targets."""
+
+    def age_s(time_ms: int) -> float:
+        return seen.now - time_ms / 1000
+
+    rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Callable[[Statuses], Words]]] = {
+        "fails": (lambda d: d.state == "failing" and age_s(d.failing_since_ms) >= FAILS_S, _fails),
+        "unserved": (lambda d: d.state == "unserved", _unserved),
+        "refuses": (lambda d: d.refused > 0, _refuses),
+        "behind": (lambda d: d.state == "sending" and d.behind_s >= BEHIND_S, _behind),
+        "gap": (lambda d: d.gap_ms > 0 and age_s(d.gap_ms) < GAP_S, _gap),
+    }
+    for code, (applies, describe) in rules.items():
+        by_target: dict[tuple[str, str], list[DeliveryStatus]] = {}
+        for delivery in filter(applies, seen.deliveries):
+            by_target.setdefault((NOUNS[delivery.kind], delivery.target), []).append(delivery)
+        for (noun, target), found in sorted(by_target.items()):
+            says, means, remedy = describe(found)
+            severity: Severity = "note" if code == "behind" else "warn"
+            says = f"The {noun} {target} {says}."
+            yield Problem(f"{noun}_{code}", severity, target, says, means, (Remedy(remedy),))
+
+
+def _fails(found: Statuses) -> Words:
+    last = max(found, key=lambda delivery: delivery.last_error_ms)
+    means = f"{last.last_error} {_waiting(found)} They are sent when it works again."
+    return "does not answer, or refuses what is sent", means, _CHECK[last.kind]
+
+
+def _unserved(found: Statuses) -> Words:
+    means = f"The changes of {_buckets(found)} are not sent meanwhile."
+    return "is known to no node that is up", means, _ALLOW[found[0].kind]
+
+
+def _refuses(found: Statuses) -> Words:
+    files = spoken_count(sum(delivery.refused for delivery in found), "file")
+    examples = spoken_names(f"{d.bucket}/{key}" for d in found for key in d.refused_keys)
+    means = f"It lacks {files}: {examples}. {found[0].last_error} All others are sent."
+    remedy = "Look for the reason in its log. The files are tried again until it takes them."
+    return "refuses some files", means, remedy
+
+
+def _behind(found: Statuses) -> Words:
+    remedy = "If it does not catch up, check its speed, and any limit on the bandwidth."
+    return "is far behind", _waiting(found), remedy
+
+
+def _gap(found: Statuses) -> Words:
+    means = (
+        f"It was too far behind in {_buckets(found)}. It gets all files that are there, but may "
+        "still have files that were deleted meanwhile."
+    )
+    remedy = "Compare what the receiver knows with a listing of the bucket."
+    if found[0].kind == "copy":
+        remedy = "Compare both sides with `dynamo mirror verify`."
+    return "may have missed deletes", means, remedy
+
+
+def _buckets(found: Statuses) -> str:
+    return spoken_names({delivery.bucket for delivery in found})
+
+
+def _waiting(found: Statuses) -> str:
+    """Return a sentence on the changes that wait."""
+    count = sum(delivery.waiting for delivery in found)
+    if not count:
+        return f"The changes of {_buckets(found)} wait."
+    changes = spoken_count(count, "change")
+    if any(delivery.has_more for delivery in found):
+        changes = f"More than {changes}"
+    oldest = spoken_time(max(delivery.behind_s for delivery in found))
+    wait = f"waits, for {oldest}" if count == 1 else f"wait, the oldest for {oldest}"
+    return f"{changes} of {_buckets(found)} {wait}."

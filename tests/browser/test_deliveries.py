@@ -1,0 +1,27 @@
+"""The card with webhooks and mirrors, on the first page."""
+
+from __future__ import annotations
+
+from tests.browser.conftest import Open
+from tests.browser.test_pages import CONTRAST, HOSTILE, no_markup
+from tests.support.made_up_cluster import MadeUpCluster
+
+
+def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> None:
+    cluster, name = MadeUpCluster(3), HOSTILE + "W" * 100
+    cluster.send_elsewhere(name)
+    page = show(cluster, width=400)
+    page.wait_for_text("Sent elsewhere")
+    assert page.text("h1").startswith(f"The webhook {name} does not answer")
+    text = " ".join(page.text(".deliveries").split())
+    assert text.startswith(f"photos tells its changes to the webhook {name}")
+    for words in (
+        "3 min behind: more than 1,000 changes to send. Nothing was sent yet.",
+        "It has failed for 3 min, and is tried again. Nothing listens at thumbs.example:9000.",
+        f"It refuses 1 file: {name}. It answered with status 400.",
+        "backups is mirrored to site-b https://b.example:9001 Up to date. 8,204 changes sent",
+        "No node that is up knows this target.",
+    ):
+        assert words in text
+    assert (page.js(CONTRAST), no_markup(page)) == ([], True)
+    assert page.js("document.documentElement.scrollWidth") == 400
