@@ -251,7 +251,7 @@ def _host_replica_json(
     name, error = next(iter(asked.items()))
     why = str(error) if isinstance(error, DynamoError) else "gave no answer in time"
     if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
-        why = f"its process {name} is away"
+        why = f"its process {index_of(name) + 1} is away"
     told["error"] = why
     return {**told, "versions": [], "context": {}, "hint_for": [], "last_exchange": None}
 

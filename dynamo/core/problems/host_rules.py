@@ -12,7 +12,7 @@ import attrs
 
 from dynamo.core.phrases import spoken_names
 from dynamo.core.problems.snapshot import Neighbour, Problem, Remedy, Snapshot
-from dynamo.core.ring.hosts import by_host, host_of
+from dynamo.core.ring.hosts import by_host, host_of, index_of
 
 Found = tuple[Problem, float]
 """A problem, and the time when it began, in seconds since the epoch."""
@@ -92,7 +92,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
     for host, names in by_host(n for n in missing if _is_out(named[n])).items():
         count = sum(host_of(n) == host and _belongs(each) for n, each in named.items())
         count += host == seen.name
-        verb = "is" if len(names) == 1 else "are"
+        verb, noun = ("is", "process") if len(names) == 1 else ("are", "processes")
         harm = "Some files have one copy less meanwhile. Nothing is lost."
         if seen.partitions.unreadable:
             harm = "Some files cannot be read meanwhile."
@@ -102,7 +102,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
             "warn",
             host,
             f"{host} is up, but {len(names)} of its {count} processes {verb} away "
-            f"({spoken_names(names)}).",
+            f"({noun} {spoken_names(str(index_of(name) + 1) for name in names)}).",
             f"{host} starts a process again that has ended. {harm}",
             (
                 look_at_log([host]),
