@@ -22,7 +22,6 @@ from dynamo.config.schema import Address, Config, ConfigError, LimitsConfig, Mem
 from dynamo.config.validation import (
     ADDRESS_SYNTAX,
     MEMORY_BYTES_MIN,
-    PROCESSES_MAX,
     RULES,
     check,
     check_relations,
@@ -30,6 +29,7 @@ from dynamo.config.validation import (
     shown,
 )
 from dynamo.config.webhooks import read_webhooks
+from dynamo.core.ring.hosts import PROCESSES_MAX
 
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))

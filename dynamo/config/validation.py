@@ -18,6 +18,7 @@ import attrs
 
 from dynamo.config.members import PORT_STEP, member_config
 from dynamo.config.schema import Config, ConfigError, GossipConfig, ReplicationConfig
+from dynamo.core.ring.hosts import PROCESSES_MAX
 from dynamo.core.swim.member import (
     IDENTITY_MAX,
     INCARNATION_MAX,
@@ -28,7 +29,6 @@ from dynamo.core.swim.member import (
 
 NAME_BYTES_MAX = 128
 PARTITIONS_MAX = 1 << 16
-PROCESSES_MAX = 64
 MEMORY_BYTES_MIN = 32 * 1024 * 1024
 """Less memory than this could not hold a few chunks and a batch of records from another node.
 Each process of a host needs so much."""

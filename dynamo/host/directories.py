@@ -13,7 +13,7 @@ from itertools import count
 from pathlib import Path
 
 from dynamo.config.members import member_directory
-from dynamo.config.validation import PROCESSES_MAX
+from dynamo.core.ring.hosts import PROCESSES_MAX
 from dynamo.storage.disk.files import sync_directory
 
 HANDED_OVER = "handed_over"

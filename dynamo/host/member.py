@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.process import ProcessReader
+from twisted.internet.task import deferLater
 from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
@@ -20,6 +21,10 @@ from dynamo.config.members import member_config
 from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.errors import DynamoError
 from dynamo.host import messages
+from dynamo.host.passing.link import link_address
+from dynamo.host.passing.owners import OwnerFinder
+from dynamo.host.passing.receiver import RequestReceiver
+from dynamo.host.passing.sender import RequestSender
 from dynamo.host.ports import listen_shared, with_free_port
 from dynamo.long_turns import TurnWatch
 from dynamo.node import Node
@@ -78,7 +83,9 @@ class Member:
         self._may_stop: Deferred[None] = Deferred()
         self._timer: IDelayedCall | None = None
         self._pause_s = LOOK_S
-        self._is_stopping = self._has_handed_over = False
+        self._is_stopping = False
+        self._token = start.token
+        self._receiver: RequestReceiver | None = None
         # The supervisor starts the process again, so it needs no command for that.
         self._restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
         preparation = attrs.evolve(start.host, config=config)
@@ -98,7 +105,7 @@ class Member:
             node.start(is_supervised=True)
         except DynamoError as error:
             if self._config.node.process and isinstance(error, OutOfRing):
-                self._report_left()
+                self._report_left(has_handed_over=False)
                 os._exit(0)
             _refuse(str(error))
         if self._config.listen.cluster.port != self._usual_port:
@@ -110,8 +117,7 @@ class Member:
             )
         ProcessReader(reactor, self, "orders", messages.ORDERS)
         reactor.addSystemEventTrigger("before", "shutdown", self._shut_down)
-        node.view.watch_ring(self._ring_changed)
-        self._ring_changed()
+        node.view.watch_ring(self._look_soon)
         self._look()
         freeze_objects()
 
@@ -140,10 +146,7 @@ class Member:
                 _refuse(str(error))
             self._look()
 
-    def _ring_changed(self) -> None:
-        layout, name = self._node.view.layout, self._config.node.name
-        if layout.knows(name):
-            self._has_handed_over = layout.has_handed_over(name)
+    def _look_soon(self) -> None:
         self._pause_s = LOOK_S
         if self._timer is not None and self._timer.active():
             self._timer.reset(0)
@@ -152,21 +155,36 @@ class Member:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         node, why = self._node, self._node.self_check.why_not_ready()
+        if why is None and self._receiver is None:
+            self._begin_passing()
         port = self._config.listen.cluster.port
         _report(messages.ProcessStatus(why, node.client_ports.is_open, port, self._find_in_ring()))
         self._pause_s = SERVING_S if why is None else min(self._pause_s * 1.05, SERVING_S)
         self._timer = self._reactor.callLater(self._pause_s, self._look)
 
+    def _begin_passing(self) -> None:
+        """Pass requests to the owners of their files from now on, and take those of the others."""
+        node, config, reactor = self._node, self._config, self._reactor
+        by_address = dict(node.client_ports.sites)
+        sites, s3 = list(by_address.values()), config.listen.s3 and by_address[config.listen.s3]
+        self._receiver = RequestReceiver(
+            link_address(self._token, config.node.process), sites, reactor
+        )
+        finder = OwnerFinder(node.view, node.buckets, config.replication.n)
+        sender = RequestSender(sites, s3 or None, finder, self._token, reactor)
+        for site in sites:
+            site.front = sender.serve
+
     def _find_in_ring(self) -> frozenset[int]:
         names, host = self._node.layout_store.layout.names(), self._config.node.host
         return frozenset(index_of(name) for name in names if host_of(name) == host)
 
-    def _report_left(self) -> None:
+    def _report_left(self, *, has_handed_over: bool) -> None:
         is_empty = self._node.records.totals()[0] == 0
-        _report(messages.Left(self._has_handed_over or is_empty, 0 in self._find_in_ring()))
+        _report(messages.Left(has_handed_over or is_empty, 0 in self._find_in_ring()))
 
     def _left(self) -> None:
-        self._report_left()
+        self._report_left(has_handed_over=self._node.view.has_handed_over)
         self._reactor.stop()
 
     def _damaged(self, why: str) -> None:
@@ -183,6 +201,9 @@ class Member:
     async def _stop(self) -> None:
         # The requests of the other processes may need this member's data until they are finished.
         await self._node.finish_clients()
+        until = self._reactor.seconds() + self._config.limits.shutdown_grace
+        while self._receiver and self._receiver.is_busy and self._reactor.seconds() < until:
+            await deferLater(self._reactor, LOOK_S)
         self._node.self_check.stop()  # It is no problem that they stop too.
         _report(messages.Finished())
         await self._may_stop

@@ -32,6 +32,9 @@ class Start:
     index: int
     is_log_private: bool
 
+    token: str
+    """A random text in the names of the sockets between the processes."""
+
 
 @attrs.frozen
 class Listen:

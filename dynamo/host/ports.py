@@ -10,7 +10,7 @@ from twisted.internet.error import CannotListenError
 from dynamo.config import Address, Config
 from dynamo.config.machine_check import is_free
 from dynamo.config.members import member_config
-from dynamo.config.validation import PROCESSES_MAX
+from dynamo.core.ring.hosts import PROCESSES_MAX
 
 SPARE_PORTS = 4
 """Other cluster ports that a process tries if its own is in use."""

@@ -6,6 +6,7 @@ gives the orders that the new state calls for.
 
 from __future__ import annotations
 
+import secrets
 import signal
 import socket
 from collections.abc import Callable
@@ -61,6 +62,7 @@ class Supervisor(Service):
         self._tried: set[int] = set()
         """The indexes of all processes that this run has started."""
         self._claims: list[socket.socket] = []
+        self._token = secrets.token_hex(8)
         self._has_started = False
         self._stopped: Deferred[None] | None = None
         self._timers: dict[int | str, IDelayedCall] = {}
@@ -142,7 +144,9 @@ class Supervisor(Service):
         is_checked = self._has_started or (first is not None and first.status is not None)
         for child in children:
             if is_checked or child is first:
-                child.order(messages.Start(self._host, child.index, logging.is_private()))
+                child.order(
+                    messages.Start(self._host, child.index, logging.is_private(), self._token)
+                )
         self._share_clients()
         # The ring may have members of this host whose directories are lost. They have to leave too.
         named = {index for c in children if c.status is not None for index in c.status.in_ring}

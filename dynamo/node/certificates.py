@@ -23,6 +23,7 @@ from zope.interface import implementer
 
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ClusterConfig, Config
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.swim.member import MemberRecord
 from dynamo.errors import DynamoError
 from dynamo.log import make_logger
@@ -257,8 +258,8 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
         raise BadCertificate(f"{where} is not valid under {files[0]}. {why}") from None
     if certified_name(name) not in certified_names(certificate):
         raise BadCertificate(
-            f"{where} does not contain the name of this node, {name!r}, as its common name or as a "
-            "host name."
+            f"{where} does not contain the name of this node, {host_of(name)!r}, as its common "
+            "name or as a host name."
         )
     if not _is_for_both_sides(certificate):
         raise BadCertificate(

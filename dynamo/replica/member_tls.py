@@ -23,6 +23,7 @@ from twisted.internet.interfaces import IOpenSSLClientConnectionCreator, IOpenSS
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from zope.interface import implementer
 
+from dynamo.core.ring.hosts import PROCESSES_MAX, member_name
 from dynamo.wire.member_certificates import (
     CertificateWithKey,
     authority,
@@ -57,7 +58,7 @@ def certified_names(certificate: x509.Certificate) -> frozenset[str]:
     """Return the members that a certificate can belong to, by their `certified_name`.
 
     The nodes' own certificates contain this name. Those of an operator contain the member's name as
-    the common name, or as a host name.
+    the common name, or as a host name. Such a certificate is good for all members of that host.
     """
     subject = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     found = {str(name.value) for name in subject}
@@ -67,7 +68,8 @@ def certified_names(certificate: x509.Certificate) -> frozenset[str]:
         plain = found
     else:
         plain = found | set(hosts.get_values_for_type(x509.DNSName))
-    return frozenset(found | {certified_name(name) for name in plain})
+    members = (member_name(name, index) for name in plain for index in range(PROCESSES_MAX))
+    return frozenset(found | set(map(certified_name, members)))
 
 
 @implementer(IOpenSSLContextFactory)

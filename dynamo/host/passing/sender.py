@@ -1,0 +1,230 @@
+"""The side of the process that has the client's connection."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.api.server.request import Request
+from dynamo.api.server.request_body import BufferedBody
+from dynamo.api.server.request_head import SAFE_METHODS
+from dynamo.api.server.site import Site
+from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.core.ring.hosts import index_of
+from dynamo.host.passing import link as links
+from dynamo.host.passing.owners import OwnerFinder
+
+LATE_S = 0.5
+"""Seconds without an answer after which a process may hang, and gets no further requests."""
+
+RETURN_S = 10.0
+"""Seconds after the end of a process in which requests wait for the next one, if no other owner of
+their file is up."""
+
+LOOK_S = 0.1
+"""Seconds between two tries to reach a process that is down."""
+
+
+@attrs.define(eq=False)
+class Passed:
+    """A request that another process serves."""
+
+    request: Request
+    number: int
+    at: float
+
+    again: Callable[[Request], None]
+    """Finds another way for the request."""
+
+    serve_here: Callable[[Request], None]
+
+
+class Sibling:
+    """Another process of this host, whose socket has the name `address`."""
+
+    def __init__(self, address: str, reactor: Any, budget: MemoryBudget) -> None:
+        self._address, self._reactor, self._budget = address, reactor, budget
+        self._link: links.Link | None = None
+        self._passed: dict[int, Passed] = {}
+        self._numbers = 0
+        self._is_watched = self._is_late = False
+        self._next_try = 0.0
+        self.down_since: float | None = None
+        """Time since which the process has been found to be down, None if it is up."""
+
+    def is_free(self) -> bool:
+        """Return True if the process can take a request now. Connect to it if necessary."""
+        if self._link is None:
+            self._connect()
+        if self._link is None or self.down_since is not None or self._link.is_blocked:
+            return False
+        return not self._is_late and len(self._passed) < links.PASSED_MAX
+
+    def _connect(self) -> None:
+        now = self._reactor.seconds()
+        if now < self._next_try:
+            return
+        self._next_try, made = now + LOOK_S, None
+        try:
+            made = socket.socket(socket.AF_UNIX)
+            made.setblocking(False)
+            made.connect(self._address)
+            if links.is_own_user(made):
+                self._link = links.Link(
+                    made, self._reactor, self._budget, self._receive, self._lost
+                )
+                self.down_since = None
+                return
+        except OSError:
+            pass
+        if made is not None:
+            made.close()
+        self._note_down()
+
+    def _note_down(self) -> None:
+        if self.down_since is None:
+            self.down_since = self._reactor.seconds()
+
+    def send(self, request: Request, site: int, *ways: Callable[[Request], None]) -> None:
+        """Pass a request with its whole body. `ways` are `Passed.again` and `Passed.serve_here`."""
+        assert self._link is not None
+        assert isinstance(request.body, BufferedBody)
+        channel, client = request.channel, request.transport.getPeer()
+        number = self._numbers = self._numbers + 1
+        now = self._reactor.seconds()
+        handle = None if request.method in SAFE_METHODS else channel.find_socket().fileno()
+        message = links.Pass(
+            number,
+            site,
+            request.head,
+            request.body.data,
+            (client.host, client.port),
+            channel.isSecure(),
+            channel.stays_open(),
+            channel.silent_at,
+            handle is not None,
+        )
+        self._link.send(message, handle)
+        self._passed[number] = Passed(request, number, now, *ways)
+        request.running = Deferred(partial(self._withdraw, number))
+        if not self._is_watched:
+            self._is_watched = True
+            self._reactor.callLater(LATE_S, self._look)
+
+    def _withdraw(self, number: int, running: Deferred[Any] | None = None) -> None:
+        if running is not None:
+            running.callback(None)  # Otherwise it would fail, and Twisted would log that.
+        if self._passed.pop(number, None) is not None and self._link is not None:
+            self._link.send(links.Withdraw(number))
+
+    def _receive(self, messages: list[links.LinkMessage]) -> None:
+        self._is_late = False
+        for message in messages:
+            passed = self._passed.get(message.number)
+            if passed is None:
+                continue
+            if type(message) is links.AnswerPiece:
+                self._answer(passed, message)
+                continue
+            del self._passed[passed.number]
+            passed.request.running = None
+            if isinstance(message, links.PassBack):
+                self._note_down()
+                passed.again(passed.request)
+            else:
+                passed.request.abort()
+
+    def _answer(self, passed: Passed, piece: links.AnswerPiece) -> None:
+        request, channel = passed.request, passed.request.channel
+        request.startedWriting = 1
+        if piece.key_id:
+            request.site.connections.assign(channel, piece.key_id)
+        if piece.data:
+            channel.send(piece.data)
+        if piece.is_last:
+            del self._passed[passed.number]
+            request.running, channel.is_reported = None, True
+            request.finish()
+        elif channel.blocked:
+            # It is cancelled if the client leaves.
+            channel.when_writable().addCallbacks(lambda _: self._ask_more(passed), lambda _: None)
+        else:
+            self._ask_more(passed)
+
+    def _ask_more(self, passed: Passed) -> None:
+        if self._link is not None and passed.number in self._passed:
+            self._link.send(links.SendMore(passed.number))
+
+    def _look(self) -> None:
+        """Take back the reads that are late. A change may still be made, so it has to wait."""
+        waiting = [each for each in self._passed.values() if not each.request.startedWriting]
+        late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
+        self._is_late, self._is_watched = bool(late), bool(waiting)
+        if waiting:
+            self._reactor.callLater(LATE_S, self._look)
+        for passed in late:
+            if passed.request.method in SAFE_METHODS:
+                self._withdraw(passed.number)
+                passed.request.running = None
+                passed.serve_here(passed.request)
+
+    def _lost(self) -> None:
+        """Repeat the reads. Nobody knows if a change was made, so its connection is broken."""
+        self._link, self._is_late, self._next_try = None, False, self._reactor.seconds() + LOOK_S
+        self._note_down()
+        lost, self._passed = self._passed, {}
+        for passed in lost.values():
+            request = passed.request
+            request.running = None
+            if request.method in SAFE_METHODS and not request.startedWriting:
+                passed.again(request)
+            else:
+                request.abort()
+
+
+class RequestSender:
+    """Stands before the routers of `sites`. `s3` is the site that speaks S3, if there is one."""
+
+    def __init__(
+        self, sites: Sequence[Site], s3: Site | None, finder: OwnerFinder, token: str, reactor: Any
+    ) -> None:
+        self._sites, self._s3, self._finder = sites, s3, finder
+        self._token, self._reactor = token, reactor
+        self._siblings: dict[str, Sibling] = {}
+
+    def serve(self, request: Request) -> None:
+        """Pass a request to the owner of its file, let it wait for the owner, or serve it here."""
+        site, view = request.site, self._finder.view
+        found = self._finder.find(request.head, site is self._s3)
+        if found is None or request.channel.guest or site.budget.is_full:
+            site.router.serve(request)
+            return
+        owner, owners = found
+        sibling = self._siblings.get(owner)
+        if sibling is None:
+            address = links.link_address(self._token, index_of(owner))
+            sibling = self._siblings[owner] = Sibling(address, self._reactor, site.budget)
+        # A large body goes to the owners in chunks anyway. A copy sends bytes while it lasts.
+        is_whole = type(request.body) is BufferedBody
+        if sibling.is_free() and is_whole and b"x-amz-copy-source" not in request.head.fields:
+            try:
+                sibling.send(request, self._sites.index(site), self.serve, site.router.serve)
+                return
+            except OSError:
+                pass  # This process has no descriptor left.
+        since = request.started if sibling.down_since is None else sibling.down_since
+        is_down = sibling.down_since is not None or not view.is_healthy(owner)
+        is_needed = is_down and not any(view.is_healthy(name) for name in owners if name != owner)
+        if is_needed and self._reactor.seconds() < since + RETURN_S and not site.closing:
+            self._reactor.callLater(LOOK_S, self._serve_later, request)
+        else:
+            site.router.serve(request)
+
+    def _serve_later(self, request: Request) -> None:
+        if not request.finished and request.channel is not None:
+            self.serve(request)
