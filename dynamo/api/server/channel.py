@@ -67,6 +67,16 @@ Audit = Callable[[Request], None]
 """A callback for each request that was answered."""
 
 
+def report_request(request: Request, audit: Audit | None) -> None:
+    """Count an answered request in the metrics, and record it in the audit log."""
+    site = request.site
+    if site.observe is not None:
+        method, seconds = request.method.decode(), site.reactor.seconds() - request.started
+        site.observe(request.route or "none", method, request.code, seconds)
+    if audit is not None:
+        audit(request)
+
+
 @implementer(IHalfCloseableProtocol)
 class Channel(ResponseChannel):
     """The server's side of one TCP connection to a client or another node.
@@ -108,6 +118,8 @@ class Channel(ResponseChannel):
         self.key_id = ""
         """The access key that the client has proved, for `Connections`."""
         self._is_secure = False
+        self.is_reported = False
+        """True if another process has served the current request, and has reported it."""
 
     # Events from the transport.
 
@@ -190,12 +202,10 @@ class Channel(ResponseChannel):
 
     def requestDone(self, request: Any) -> None:
         """Report a complete response. Then go on with the next request, or close."""
-        site = self.site
-        if site.observe is not None:
-            method, seconds = request.method.decode(), site.reactor.seconds() - request.started
-            site.observe(request.route or "none", method, request.code, seconds)
-        if self._audit is not None:
-            self._audit(request)
+        if self.is_reported:
+            self.is_reported = False
+        else:
+            report_request(request, self._audit)
         self._request = None
         if self.counted:
             self._body_bytes = 0
@@ -352,7 +362,7 @@ class Channel(ResponseChannel):
     def _begin(self, head: RequestHead) -> None:
         """Start a request whose head is complete. Run its handler now or when the body is here."""
         request = self._request = Request(self, head)
-        if request.started - self._silent_at >= FRESH_S:
+        if request.started - self.silent_at >= FRESH_S:
             self.acknowledge_old_request()
         self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
         length, buffer = head.length, self._buffer

@@ -46,19 +46,19 @@ class Sender(Protocol):
 class BufferedBody:
     """A body that has arrived completely."""
 
-    __slots__ = ("_at", "_data", "length")
+    __slots__ = ("_at", "data", "length")
     is_arriving = False
 
     def __init__(self, data: bytes) -> None:
         self.length: int | None = len(data)
-        self._data = data
+        self.data = data
         self._at = 0
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, or fewer at the end of the body."""
         start = self._at
         self._at = stop = start + size
-        return self._data if start == 0 and stop >= len(self._data) else self._data[start:stop]
+        return self.data if start == 0 and stop >= len(self.data) else self.data[start:stop]
 
 
 class StreamingBody:

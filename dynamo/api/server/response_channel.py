@@ -70,11 +70,11 @@ class ResponseChannel(HTTPChannel):
         """The TCP connection, which may be inside TLS. None in tests without a socket."""
         self._socket: Connection | None = None
         """The same if it can be written to directly, None with TLS."""
-        self._silent_at = 0.0
+        self.silent_at = 0.0
         """A time before which the current request cannot have been sent."""
 
     def connectionMade(self) -> None:
-        self._silent_at = self.site.pauses.oldest_arrival()
+        self.silent_at = self.site.pauses.oldest_arrival()
         transport: Any = self.transport
         # With TLS, the transport wraps that of the socket.
         tcp = getattr(transport, "transport", transport)
@@ -117,7 +117,7 @@ class ResponseChannel(HTTPChannel):
     def send(self, data: bytes) -> None:
         """Write bytes to the client, at once if possible."""
         # After a pause of this process, the next request may have waited as long as the pause took.
-        self._silent_at = self.site.pauses.oldest_arrival()
+        self.silent_at = self.site.pauses.oldest_arrival()
         end = self._socket
         if end is not None:
             data = write_now(end, data)
@@ -179,12 +179,12 @@ class ResponseChannel(HTTPChannel):
         """
         if sys.platform != "linux":
             return
-        handle = self._find_socket()
+        handle = self.find_socket()
         if handle is not None:
             with suppress(OSError):
                 handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
-    def _find_socket(self) -> Any:
+    def find_socket(self) -> Any:
         """Return the socket, or None if a test has none."""
         # With TLS, the transport wraps that of the socket.
         wrapped = getattr(self.transport, "transport", None)
@@ -200,9 +200,9 @@ class ResponseChannel(HTTPChannel):
         the connection together. The reactor delivers the request first, so this looks ahead into
         the kernel's buffer. A client that closes only its sending side also counts as gone.
         """
-        if self.site.reactor.seconds() - self._silent_at < age:
+        if self.site.reactor.seconds() - self.silent_at < age:
             return False
-        handle = self._find_socket()
+        handle = self.find_socket()
         if handle is None:
             return False
         try:

@@ -19,6 +19,7 @@ from twisted.internet.protocol import ServerFactory
 from dynamo.api.server.channel import Audit, Channel
 from dynamo.api.server.connections import Connections
 from dynamo.api.server.port import ErrorFormat, Observer, Port, Waited
+from dynamo.api.server.request import Request
 from dynamo.api.server.router import AccessCheck, Rest, Router
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.coordinator.memory_budget import MemoryBudget
@@ -48,10 +49,13 @@ class Site(Port, ServerFactory):
     router: Router
     audit: Audit | None = None
 
+    front: Callable[[Request], None] | None = None
+    """Gets each request in place of the router, and may let another process serve it."""
+
     noisy = False
 
     def buildProtocol(self, addr: Any) -> Channel:
-        return Channel(self, self.router.serve, self.audit)
+        return Channel(self, self.front or self.router.serve, self.audit)
 
     @property
     def requests_in_flight(self) -> int:
