@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import gc
 import hashlib
 import hmac
 import json
@@ -14,6 +15,7 @@ import pytest
 from twisted.internet.protocol import ClientFactory
 from twisted.internet.testing import AccumulatingProtocol
 
+from dynamo.api.server.request import Request
 from dynamo.core.access.signature_v2 import sign_old
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.http import multipart
@@ -67,6 +69,18 @@ class Users:
 @pytest.fixture(scope="module")
 def users() -> Users:
     return Users()
+
+
+def test_an_answered_request_is_freed_without_the_garbage_collector(users: Users) -> None:
+    path = f"{users.make_bucket()}/freed"
+    gc.disable()
+    try:
+        assert users.ask("main", "PUT", path, b"body").status == 200
+        assert users.ask("main", "GET", path).body == b"body"
+        left = [each.path.decode() for each in gc.get_objects() if type(each) is Request]
+    finally:
+        gc.enable()
+    assert path not in left
 
 
 def test_a_bucket_belongs_to_its_maker(users: Users) -> None:

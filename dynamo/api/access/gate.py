@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
@@ -225,12 +226,20 @@ class LimitedAccess(RequestAccess):
 
     def __init__(self, gate: Gate, client: Client, request: Request, s3_action: str = "") -> None:
         """`s3_action` is the action that a request to the S3 port is about."""
-        self._gate, self._client, self._request = gate, client, request
+        self._gate, self._client = gate, client
+        # A circle with the request would keep its body until the next garbage collection.
+        self._owner = weakref.ref(request)
         self._s3_action, self.kind = s3_action, client.kind
         self.key_id = client.key_id or ""
         self.is_provisional = request.body.is_arriving
         self._granted: list[tuple[str, str, str, StoredRights | None, float]] = []
         """The rights that `confirm` asks for again, each with the time at which it was allowed."""
+
+    @property
+    def _request(self) -> Request:
+        request = self._owner()
+        assert request is not None, "rights are asked for while their request exists"
+        return request
 
     def require(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
