@@ -148,15 +148,15 @@ async def serve_version(
 async def _stream(
     request: Request, status: int, headers: Headers, pieces: AsyncIterator[bytes], size: int
 ) -> None:
-    """Send `size` bytes to the client. The headers go out when the first piece is here."""
+    """Send `size` bytes to the client. The headers go out with the first piece."""
     left, dropped = size, False
     try:
         async for piece in pieces:
-            if left == size:
-                request.begin(status, headers)
-            left -= len(piece)
+            is_first, left = left == size, left - len(piece)
             if left < 0:
                 break
+            if is_first:
+                piece = request.make_head(status, headers) + piece
             await request.send(piece)
     except MissingChunks as error:
         if left == size:

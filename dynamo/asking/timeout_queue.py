@@ -10,17 +10,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+import msgspec
 from twisted.internet.interfaces import IReactorTime
 
 
-class Timeout:
+class Timeout(msgspec.Struct, eq=False):
     """The timeout of one operation."""
 
-    __slots__ = ("at", "late")
-
-    def __init__(self, at: float, late: Callable[[], None]) -> None:
-        self.at = at
-        self.late: Callable[[], None] | None = late
+    at: float
+    late: Callable[[], None] | None
 
     def active(self) -> bool:
         """Return True if the timeout can still fire."""

@@ -231,8 +231,10 @@ class BatchQueue:
 
 def weight(op: Request) -> int:
     """Return about how many bytes a request has on the wire. Only writes carry much data."""
-    if isinstance(op, Coordinate) and op.draft is not None:
-        return 100 + len(op.key) + size_of(Record({}, (op.draft.draft(),)))
+    if type(op) is Merge:
+        return 100 + len(op.key) + size_of(op.record)
     if type(op) is Accept:
         return 100 + len(op.proposal.key) + size_of(op.proposal.record)
-    return 100 + len(op.key) + size_of(op.record) if isinstance(op, Merge) else 100
+    if type(op) is Coordinate and op.draft is not None:
+        return 100 + len(op.key) + size_of(Record({}, (op.draft.draft(),)))
+    return 100

@@ -26,7 +26,7 @@ from twisted.web.server import Request as WebRequest
 
 from dynamo.api.server.access import EVERYTHING, RequestAccess
 from dynamo.api.server.errors import Answer, status_of
-from dynamo.api.server.port import NO_BODY
+from dynamo.api.server.port import NO_BODY, Port
 from dynamo.api.server.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.api.server.request_head import RequestHead
 from dynamo.api.server.response_channel import FRESH_S, ResponseChannel
@@ -163,23 +163,21 @@ class Request(WebRequest):
     def answer(self, answer: Answer) -> None:
         """Send a whole response in one write."""
         status, body = answer.status, answer.body
-        parts = self._head_parts(status, answer.headers)
         if status in NO_BODY:
-            parts.append(b"\r\n")
+            data = self.make_head(status, answer.headers)
         else:
-            parts.append(b"Content-Length: %d\r\n\r\n" % len(body))
+            length = (b"Content-Length", b"%d" % len(body))
+            data = self.make_head(status, [*answer.headers, length])
             if self.method != b"HEAD":
-                parts.append(body)
-        self.channel.send(b"".join(parts))
+                data += body
+        self.channel.send(data)
         if not self._disconnected:
             self.finished = 1
             self._cleanup()  # This is all that `finish` would do for such a response.
 
     def begin(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
         """Send the headers of a streamed response. They must include Content-Length."""
-        parts = self._head_parts(status, headers)
-        parts.append(b"\r\n")
-        self.channel.send(b"".join(parts))
+        self.channel.send(self.make_head(status, headers))
 
     def begin_endless(
         self, status: int, headers: list[tuple[bytes, bytes]], unheard_s: float
@@ -209,21 +207,19 @@ class Request(WebRequest):
             if channel.blocked:
                 await channel.when_writable()
 
-    def _head_parts(self, status: int, headers: list[tuple[bytes, bytes]]) -> list[bytes]:
-        """Begin the response. Return the bytes of its head, without the empty line at the end."""
+    def make_head(self, status: int, headers: list[tuple[bytes, bytes]]) -> bytes:
+        """Begin the response, and return its head. The caller sends that at once."""
         assert not self.startedWriting, "a request is answered once"
         self.startedWriting = 1
         self.code = status
-        site = self.site
+        site: Port = self.site
         if self.foreground and type(self.body) is BufferedBody and site.foreground is not None:
             now = site.reactor.seconds()
             site.foreground(now, now - self.begun)
-        parts = [site.status_line(status)]
-        for name, value in (*headers, *self.more_headers):
-            parts += (name, b": ", value, b"\r\n")
+        lines = [*map(b": ".join, (*headers, *self.more_headers))]
         if not self.channel.stays_open():
-            parts.append(b"Connection: close\r\n")
-        return parts
+            lines.append(b"Connection: close")
+        return site.status_line(status) + b"\r\n".join([*lines, b"\r\n"])
 
     def write(self, data: bytes) -> None:
         """Write a part of the response, for handlers that use the interface of `twisted.web`."""
