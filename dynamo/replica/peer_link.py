@@ -49,10 +49,10 @@ class PeerLink:
         evidence: Callable[[str, bool], None],
         is_secured: Callable[[], bool] | None = None,
     ) -> None:
-        self._name, self._address = name, address
+        self.name, self.address = name, address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
         self._http = http
-        self._clock, self._wall_clock = clock, wall_clock
+        self.clock, self._wall_clock = clock, wall_clock
         self._signer = signer
         self._timeout = timeout
         self._evidence = evidence
@@ -72,12 +72,12 @@ class PeerLink:
         """
         timeout = self._timeout if timeout is None else timeout
         for is_repeated in (False, True):
-            where, headers = self._address, None
+            where, headers = self.address, None
             if self._is_secured is not None and self._is_secured():
                 where = self._secured_address
             elif self._signer.signs:
                 headers = self._sign(method.encode(), path.encode(), body)
-            began, timer = self._clock.seconds(), None
+            began, timer = self.clock.seconds(), None
             try:
                 url = peer_url(where, path)
                 asked = self._http.request(method, url, headers=headers, data=body or None)
@@ -86,19 +86,19 @@ class PeerLink:
                 data = await treq.content(response)
             except Exception as error:
                 if timer is not None and not timer.active():
-                    self._evidence(self._name, False)
-                    raise PeerUnreachable(self._name, f"said nothing for {timeout:g} s") from error
+                    self._evidence(self.name, False)
+                    raise PeerUnreachable(self.name, f"said nothing for {timeout:g} s") from error
                 if timer is not None:
                     timer.cancel()
-                raise self._report_fault(error, self._clock.seconds() - began) from error
+                raise self._report_fault(error, self.clock.seconds() - began) from error
             timer.cancel()
-            self._evidence(self._name, True)
+            self._evidence(self.name, True)
             if response.code != 401:
                 return response.code, data
             if is_repeated or (told := _time_of(response)) is None:
                 break
             self._ahead_s = told - self._wall_clock()
-        raise PeerBroke(self._name or self._address, OTHER_SECRET)
+        raise PeerBroke(self.name or self.address, OTHER_SECRET)
 
     def give_up(self) -> None:
         """Let the requests with the usual limit time out now."""
@@ -117,9 +117,9 @@ class PeerLink:
     def _start_timer(self, seconds: float, late: Callable[[], None]) -> Any:
         """Call `late` after so many seconds. Return a timer with `active()` and `cancel()`."""
         if seconds != self._timeout:
-            return self._clock.callLater(seconds, late)
+            return self.clock.callLater(seconds, late)
         if self._timeouts is None:
-            self._timeouts = TimeoutQueue(self._clock, seconds)
+            self._timeouts = TimeoutQueue(self.clock, seconds)
         return self._timeouts.start_timeout(late)
 
     def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:
@@ -129,15 +129,15 @@ class PeerLink:
         if isinstance(error, CancelledError):
             # A read is often cancelled because other replicas were faster. That is no fault.
             if waited_s >= SILENT_S:
-                self._evidence(self._name, False)
-            return PeerUnreachable(self._name, "did not answer before the request was cancelled")
-        self._evidence(self._name, False)
+                self._evidence(self.name, False)
+            return PeerUnreachable(self.name, "did not answer before the request was cancelled")
+        self._evidence(self.name, False)
         if isinstance(error, ConnectError | ConnectingCancelledError):
-            return PeerUnreachable(self._name, "refused the connection", sent=False)
+            return PeerUnreachable(self.name, "refused the connection", sent=False)
         if isinstance(error, SSL.Error):
             # One of the two does not know the other's secret, or this is another node.
-            return PeerBroke(self._name or self._address, OTHER_SECRET)
-        return PeerUnreachable(self._name, f"the request failed ({error})")
+            return PeerBroke(self.name or self.address, OTHER_SECRET)
+        return PeerUnreachable(self.name, f"the request failed ({error})")
 
 
 def _time_of(response: IResponse) -> float | None:

@@ -28,6 +28,7 @@ from dynamo.replica import peer_agent
 from dynamo.replica.http_client import peer_client
 from dynamo.replica.local import LocalReplica
 from dynamo.replica.new_owners import NewOwners
+from dynamo.replica.peer_link import PeerLink
 from dynamo.replica.read_dependencies import ReadDependencies
 from dynamo.replica.remote import RemoteReplica
 from dynamo.replica.tree_responder import TreeResponder
@@ -131,7 +132,7 @@ class Pair:
     def far(
         self, address: str, signer: Signer | None = None, timeout: float = 5.0
     ) -> RemoteReplica:
-        return RemoteReplica(
+        link = PeerLink(
             "n2",
             address,
             http=self.http,
@@ -141,6 +142,7 @@ class Pair:
             timeout=timeout,
             evidence=lambda _, ok: self.heard.append(ok),
         )
+        return RemoteReplica(link)
 
 
 @pytest_twisted.async_yield_fixture

@@ -14,6 +14,7 @@ from twisted.web.http_headers import Headers
 
 from dynamo.cluster.agreed_clock import find_correction
 from dynamo.errors import PeerBroke
+from dynamo.replica.peer_link import PeerLink
 from dynamo.replica.remote import RemoteReplica
 from dynamo.wire.request_signing import FRESH_S, HEADER, TIME, Signer
 
@@ -55,7 +56,7 @@ class SignedPeer:
 
 
 def replica(peer: SignedPeer, secret: str = "s", now: float = NOW) -> RemoteReplica:
-    return RemoteReplica(
+    link = PeerLink(
         "n2",
         "127.0.0.1:1",
         http=peer,  # type: ignore[arg-type]
@@ -65,6 +66,7 @@ def replica(peer: SignedPeer, secret: str = "s", now: float = NOW) -> RemoteRepl
         timeout=1.0,
         evidence=lambda name, ok: None,
     )
+    return RemoteReplica(link)
 
 
 @pytest.mark.parametrize("off", [-3600.0, 3600.0, 10 * 365 * 86400.0])
