@@ -86,6 +86,7 @@ from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.http_client import peer_client
 from dynamo.replica.local import LocalReplica
 from dynamo.replica.new_owners import NewOwners
+from dynamo.replica.peer_link import PeerLink
 from dynamo.replica.read_dependencies import ReadDependencies
 from dynamo.replica.remote import RemoteReplica
 from dynamo.replica.tombstone_responder import TombstoneResponder
@@ -598,7 +599,7 @@ class Node(Service):
         return is_certain or known is None or known.member.speaks_tls
 
     def _remote(self, name: str, address: str) -> RemoteReplica:
-        return RemoteReplica(
+        link = PeerLink(
             name,
             address,
             http=self._http,
@@ -607,10 +608,13 @@ class Node(Service):
             signer=self.signer,
             timeout=self.config.limits.request_timeout,
             evidence=self.view.report_request,
+            is_secured=partial(self._is_secured, name) if self._talks_tls else None,
+        )
+        return RemoteReplica(
+            link,
             origin=self.identity.origin,
             heard=self._heard,
             filled=self._filled,
-            is_secured=partial(self._is_secured, name) if self._talks_tls else None,
             is_slow=lambda: self._disk.preloader.is_needed,
             protocol=self.protocol,
         )

@@ -9,10 +9,8 @@ a write that has to reach the disk. Chunks are not queued. Each of them is a req
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 from urllib.parse import quote
 
-from treq.client import HTTPClient
 from twisted.internet.defer import Deferred
 
 from dynamo.core.commit_watermarks import MessageOrigin
@@ -25,7 +23,6 @@ from dynamo.wire import control_messages, first_release, node_info, peer_message
 from dynamo.wire.host_messages import HostQuestion
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
-from dynamo.wire.request_signing import Signer
 
 QUEUES: dict[type[PeerRequest], str] = {
     peer_messages.Read: "read",
@@ -81,10 +78,10 @@ REFUSALS = (400, 413)
 
 
 class RemoteReplica:
-    """The stored data of the member `name`, which listens at `address` ("host:port").
+    """The stored data of the member at the other end of `link`.
 
     `origin()` returns what each message says about this node's disk, and `heard` receives what a
-    peer's reply says. `PeerLink` explains the arguments that it gets.
+    peer's reply says.
 
     `filled` is shared by all replicas of this node. It contains every queue that is not empty.
     `is_slow()` returns True while this node's disk is slow, because the peer's disk is then likely
@@ -93,36 +90,16 @@ class RemoteReplica:
 
     def __init__(
         self,
-        name: str,
-        address: str,
+        link: PeerLink,
         *,
-        http: HTTPClient,
-        clock: Any,
-        wall_clock: Callable[[], float],
-        signer: Signer,
-        timeout: float,
-        evidence: Callable[[str, bool], None],
         origin: Callable[[], MessageOrigin | None] = lambda: None,
         heard: Callable[[MessageOrigin], None] = lambda origin: None,
         filled: set[BatchQueue] | None = None,
-        is_secured: Callable[[], bool] | None = None,
         is_slow: Callable[[], bool] = lambda: False,
         protocol: SpokenVersions | None = None,
     ) -> None:
-        self.name = name
-        self.address = address
-        self._link = PeerLink(
-            name,
-            address,
-            http=http,
-            clock=clock,
-            wall_clock=wall_clock,
-            signer=signer,
-            timeout=timeout,
-            evidence=evidence,
-            is_secured=is_secured,
-        )
-        self._clock = clock
+        self.name, self.address = link.name, link.address
+        self._link = link
         self._origin = origin
         self._heard = heard
         self._queues: dict[str, BatchQueue] = {}
@@ -159,7 +136,7 @@ class RemoteReplica:
         # Queues are made on demand: in a large cluster most members never talk to each other.
         queue = self._queues[name] = BatchQueue(
             self.name,
-            self._clock,
+            self._link.clock,
             self._send_batch,
             IN_FLIGHT[name],
             self._filled,
