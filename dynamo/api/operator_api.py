@@ -20,7 +20,7 @@ import msgspec
 
 from dynamo.api.hosts.host_status import group_by_host, host_status
 from dynamo.api.hosts.metrics_pages import join_pages
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.member_json import host_json
 from dynamo.api.metrics import Metrics
 from dynamo.api.object_response import timestamp
@@ -69,7 +69,7 @@ class OperatorApi:
     why_not_ready: Callable[[], Problem | None]
     """Returns the worst problem that keeps this node from serving clients, or None."""
 
-    processes: HostProcesses
+    processes: OwnProcesses
 
     repair: Callable[[], Iterable[dict[str, Any]]]
     """Returns the state of each partition in anti-entropy (`AntiEntropy.iter_reports`)."""

@@ -14,7 +14,8 @@ export function readable(name) {
   return withSigns(name).replace(/^ | $/g, "␣");
 }
 
-function withSigns(name) {
+/** Return text with a visible sign for each hidden character. A sentence may have a file's name in it. */
+export function withSigns(name) {
   const code = hidden => hidden.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0");
   return name.replace(HIDDEN, hidden => SIGNS[hidden] ?? `[U+${code(hidden)}]`);
 }

@@ -3,6 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {post} from "./api.js";
 import {cluster} from "./cluster_state.js";
 import {movedShare} from "./cluster_ring.js";
+import {withSigns} from "./file_names.js";
 import {count, duration, names, percent, size} from "./format.js";
 import {planChange} from "./ring_change.js";
 
@@ -23,8 +24,8 @@ export function headline() {
   return html`<section class=${`headline is-${shown.severity}`} aria-label="State of the cluster" aria-live=${shown.quiet ? "off" : "polite"}>
     ${shown.severity in MARKS ? html`<svg class="state-mark" viewBox="0 0 20 20" aria-hidden="true"><path d=${MARKS[shown.severity]}></path></svg>` : nothing}
     <div>
-      <h1>${shown.says}</h1>
-      <p>${shown.means} ${shown.do?.[0]?.text}</p>
+      <h1>${withSigns(shown.says)}</h1>
+      <p>${withSigns(shown.means)} ${shown.do?.[0]?.text}</p>
       ${more(worst, others)}
     </div>
     ${shown.action ?? nothing}
@@ -74,7 +75,7 @@ function more(worst, others) {
   return html`<details><summary>${label}</summary><ul class="problems">${listed.map(problem)}</ul></details>`;
 }
 
-const problem = found => html`<li><b>${found.says}</b> ${found.means}
+const problem = found => html`<li><b>${withSigns(found.says)}</b> ${withSigns(found.means)}
   <ul>${found.do.map(way => html`<li>${way.text}${way.command ? html`<code>${way.command}</code>` : nothing}</li>`)}</ul></li>`;
 
 /** Return what to say of a change of the ring, or null if there is none. */

@@ -122,14 +122,18 @@ class RoomWatch:
             member.name: view.ring.partitions_owned(member.name) for member in view.ring.members
         }
         whole = max(sum(owned.values()), 1)
-        for member in view.members():
-            if member.disk is not None and member.name in owned:
+        members = view.members()
+        # A process that is away has its part on the disk of which the others tell.
+        of_hosts = {host_of(member.name): member.disk for member in members if member.disk}
+        for member in members:
+            disk = member.disk or of_hosts.get(host_of(member.name))
+            if disk is not None and member.name in owned:
                 yield MemberDisk(
                     node=host_of(member.name),
-                    id=member.disk.id,
-                    size=member.disk.size,
-                    free=usable_bytes(member.disk),
-                    bytes_per_day=member.disk.bytes_per_day,
+                    id=disk.id,
+                    size=disk.size,
+                    free=usable_bytes(disk),
+                    bytes_per_day=disk.bytes_per_day,
                     share=self._copies() * owned[member.name] / whole,
                 )
 

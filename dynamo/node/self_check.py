@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo import __version__, long_turns
 from dynamo.api.hosts.background_api import adopt_pauses
 from dynamo.api.hosts.host_problems import HostProblems
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.metrics import Gauge
 from dynamo.api.node_metrics import look_at_members, transfer_gauges
 from dynamo.cluster.membership import Membership
@@ -90,7 +90,7 @@ class SelfCheck:
     """The certificates that this node shows and that end one day."""
 
     room: RoomWatch
-    processes: HostProcesses
+    processes: OwnProcesses
 
     of_host: HostProblems = attrs.field(init=False)
     """The problems of all processes of this host."""
@@ -373,7 +373,7 @@ class SelfCheck:
         return why if now - self._waits.setdefault(what, now) >= seconds else ""
 
 
-def build_processes(parts: NodeParts, identity: NodeIdentity) -> HostProcesses:
+def build_processes(parts: NodeParts, identity: NodeIdentity) -> OwnProcesses:
     """Return the way to ask the processes of this host. Let the others ask this one."""
     view, host = parts.view, host_of(parts.view.name)
 
@@ -385,7 +385,7 @@ def build_processes(parts: NodeParts, identity: NodeIdentity) -> HostProcesses:
         info = identity.info(name) if name == view.name else view.peers.by_name[name].info
         return inf if info is None else info.started
 
-    processes = HostProcesses(view.name, parts.reactor, others, started)
+    processes = OwnProcesses(view.name, parts.reactor, others, started)
     parts.local.handlers.update(processes.handlers())
     return processes
 

@@ -23,5 +23,7 @@ def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> No
         "No node that is up knows this target.",
     ):
         assert words in text
+    cluster.happen("problem_began", "site-b", "It lacks photos/\u202egpj.exe.")
+    page.wait_for_text("It lacks photos/[U+202E]gpj.exe.")
     assert (page.js(CONTRAST), no_markup(page)) == ([], True)
     assert page.js("document.documentElement.scrollWidth") == 400

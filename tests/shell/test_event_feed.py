@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from dynamo.api.events.event_feed import BEAT_S, HEARTBEAT_S, STREAMS_MAX, EventFeed
 from dynamo.api.events.events_api import EventsApi
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.server.site import site
 from dynamo.core.events.event_log import EventLog
 from tests.support.http import Client, logged_errors, request_bytes
@@ -31,7 +31,7 @@ class Node:
         self.look_s = 0.0
         self.feed = EventFeed(self.log, self._look, self.clock, "b00t", {"node": "n1"})
         self.site = site(
-            EventsApi(self.log, self.feed, self._refresh, HostProcesses("n1", self.clock)).app,
+            EventsApi(self.log, self.feed, self._refresh, OwnProcesses("n1", self.clock)).app,
             reactor=self.clock,
             wall_clock=lambda: 0.0,
             body_limit=100,

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.api.hosts.background_api import BackgroundApi
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.member_json import member_json
 from dynamo.api.server.errors import PROBLEM_TYPE
 from dynamo.api.server.site import site
@@ -38,7 +38,7 @@ class Desk:
         self.waiting: Deferred[bool] = Deferred()
         self.runner.add(Task("handoff", self._step, idle_s=1.0, progress=lambda: (self.done, 4)))
         self.runner.add(Task("scrub/2", self._idle, idle_s=1.0))
-        face = BackgroundApi(self.runner, HostProcesses("n1", self.clock))
+        face = BackgroundApi(self.runner, OwnProcesses("n1", self.clock))
         self.client = Client(
             site(face.app, reactor=self.clock, wall_clock=lambda: 0.0, body_limit=100)
         )

@@ -11,7 +11,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.operator_api import OperatorApi
 from dynamo.api.ring_api import RingApi, change_json
 from dynamo.api.server.site import site
@@ -462,7 +462,7 @@ def test_the_cluster_status_includes_the_change() -> None:
     view.events, view.suspected_members = (), list
     nothing: Any = None
     face = OperatorApi(
-        "demo", view, nothing, nothing, lambda: None, HostProcesses("a", Clock()), list
+        "demo", view, nothing, nothing, lambda: None, OwnProcesses("a", Clock()), list
     )
     client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
     assert client.ask("GET", "/v1/cluster").json()["change"] is None

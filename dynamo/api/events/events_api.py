@@ -25,7 +25,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.events.event_feed import HEADERS, EventFeed
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.parameters import read_count, read_query
 from dynamo.api.server.errors import JSON, Answer
 from dynamo.api.server.request import Request
@@ -44,7 +44,7 @@ class EventsApi:
     refresh: Callable[[], Awaitable[None]]
     """Asks the other members what happened on them."""
 
-    processes: HostProcesses
+    processes: OwnProcesses
 
     def __attrs_post_init__(self) -> None:
         self.processes.answer("past", self._past)

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.parameters import NO_PARAMETERS, read_query
 from dynamo.api.server.errors import Answer, NoSuchTask, json_answer
 from dynamo.api.server.request import Request
@@ -39,7 +39,7 @@ class BackgroundApi:
     """The routes below `/v1/background`."""
 
     runner: Runner
-    processes: HostProcesses
+    processes: OwnProcesses
 
     def __attrs_post_init__(self) -> None:
         runner = self.runner
@@ -98,7 +98,7 @@ class BackgroundApi:
         return msgspec.json.encode(self.runner.status(name))
 
 
-async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
+async def adopt_pauses(runner: Runner, processes: OwnProcesses) -> None:
     """Pause what all other processes have paused. Call this once after a start.
 
     A pause lasts until the whole node restarts, also if one of its processes does.

@@ -9,7 +9,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.api.hosts.processes import HostProcesses
+from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.core.problems.host_rules import Found, is_unknown_to_others, merge_problems
 from dynamo.core.problems.rules import urgency
 from dynamo.core.ring.hosts import index_of
@@ -28,7 +28,7 @@ log = make_logger()
 class HostProblems:
     """The problems of all processes of this host, the worst first."""
 
-    processes: HostProcesses
+    processes: OwnProcesses
     own: Callable[[], list[Found]]
     """Returns the problems that this process finds."""
 

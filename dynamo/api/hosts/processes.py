@@ -27,7 +27,7 @@ Answerer = Callable[[str], Awaitable[bytes]]
 
 
 @attrs.define(eq=False)
-class HostProcesses:
+class OwnProcesses:
     """The processes of this host, by their names as members. `clock` is the reactor."""
 
     me: str

@@ -103,7 +103,7 @@ def process_problems(seen: Snapshot) -> Iterator[Problem]:
             host,
             f"{host} is up, but {len(names)} of its {count} processes {verb} away "
             f"({noun} {spoken_names(str(index_of(name) + 1) for name in names)}).",
-            f"{host} starts a process again that has ended. {harm}",
+            f"{harm} If a process has ended, {host} starts it again.",
             (
                 look_at_log([host]),
                 Remedy(

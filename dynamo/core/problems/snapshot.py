@@ -21,6 +21,7 @@ WORSE_FORMS: Mapping[str, frozenset[str]] = {
     "copies_missing": frozenset(("partitions_unreadable", "quorum_lost")),
     "partitions_unreadable": frozenset(("quorum_lost",)),
     "disk_fills": frozenset(("disk_full",)),
+    "process_away": frozenset(("node_away",)),
 }
 """The codes of the problems that take the place of a problem when it gets worse."""
 
