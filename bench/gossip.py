@@ -29,8 +29,6 @@ import attrs
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from dynamo.core.swim.member import MemberId
-from dynamo.core.swim.messages import State
 from dynamo.core.swim.settings import LAN, PROFILES, GossipSettings
 from tests.support.swim_network import SwimNetwork
 
@@ -43,20 +41,7 @@ RUN_SECONDS = 0.064
 def grown(seed: int, count: int, settings: GossipSettings) -> tuple[SwimNetwork, list[str]]:
     """Return a running cluster of `count` members that all know each other."""
     net = SwimNetwork(seed, settings, check=False)
-    names = [f"n{i}" for i in range(count)]
-    for name in names:
-        net.add(name)
-    members = tuple(net.nodes[name].swim.me for name in names)
-    for name in names:
-        node = net.nodes[name]
-        others = tuple(m for m in members if m.name != name)
-        sender = MemberId(others[0].name, others[0].identity, others[0].incarnation)
-        node.swim.receive_state(0.0, State("test", sender, others))
-        node.swim._post.rumours.clear()
-        net._arm(node)
-    net.run(2 * settings.probe_interval)
-    net.seen.clear()
-    return net, names
+    return net, net.grow_hosts(count, 1)
 
 
 def spread_of(values: Sequence[float]) -> str:

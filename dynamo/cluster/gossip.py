@@ -27,6 +27,7 @@ from twisted.internet.udp import Port
 from twisted.python.failure import Failure
 
 from dynamo.cluster.gossip_transport import Resolver, without_mapping
+from dynamo.core.ring.hosts import is_first
 from dynamo.core.swim.effects import (
     Effect,
     ExchangeState,
@@ -450,10 +451,13 @@ class MemberEvent:
     event: str
     cause: str
 
-    def write(self) -> None:
-        """Write the event to the log."""
+    def write(self, me: str) -> None:
+        """Write the event to the log of the member `me`."""
         # Most doubts are over in a moment. If not, the member's death gets a line.
-        level = log.debug if self.event in ("changed", "suspected", "cleared") else log.info
+        is_doubt = self.event in ("changed", "suspected", "cleared")
+        # The processes of a host share one log, and people think of hosts.
+        is_news = is_first(me) and (is_first(self.member) or self.event == "failed")
+        level = log.info if is_news and not is_doubt else log.debug
         words = _WORDS.get(self.event, self.event)
         level("{name} {words} ({cause})", name=self.member, words=words, cause=self.cause)
 

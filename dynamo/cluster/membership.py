@@ -28,7 +28,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.cluster.actor_allocation import ActorAllocator
 from dynamo.cluster.gossip import GossipProtocol, MemberEvent, log_notice
 from dynamo.cluster.gossip_transport import TcpFallback
-from dynamo.cluster.layout.host_processes import HostProcesses
+from dynamo.cluster.layout.host_processes import HostMembers
 from dynamo.cluster.layout.service import LayoutService
 from dynamo.cluster.layout.trackers import FOLLOW_S
 from dynamo.cluster.own_standing import REFRESH_S, OwnStanding
@@ -159,7 +159,7 @@ class Membership:
         )
         self.peers = self._make_peers(timeout)
         self.own = OwnStanding(me.name, self.peers, clock, timeout)
-        self.processes = HostProcesses(placed, processes, self.peers, protocol, clock)
+        self.processes = HostMembers(placed, processes, self.peers, protocol, clock)
 
     def _make_peers(self, timeout: float) -> PeerTable:
         peers = PeerTable(
@@ -404,7 +404,7 @@ class Membership:
         happened = MemberEvent(self._wall_clock(), member.name, effect.event, effect.cause)
         self.events.append(happened)
         if not self.story.tell_change(effect, self._clock.seconds()):
-            happened.write()
+            happened.write(self.name)
         if effect.event == "reaped":
             if member.has_left:
                 self.peers.forget(member.name)

@@ -378,7 +378,9 @@ class PeerTable:
         found = [me]
         for known in self.by_name.values():
             member, said = known.member, known.info
-            if not known.standing.is_asked or not (is_first(member.name) or member.layout):
+            if known.standing.is_asked and member.layout and not is_first(member.name):
+                return []
+            if not known.standing.is_asked or not is_first(member.name):
                 continue
             if said is None or not said.actor or known.problem or said.layout:
                 return []

@@ -15,7 +15,7 @@ from dynamo.core import quorum
 from dynamo.core.versions import record
 from tests.mutants.of_conditions import SHOWN_BY, has_right_answers
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
-from tests.mutants.probes_of_rings import PROBES as OTHER_PROBES
+from tests.mutants.probes_of_hosts import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS
 from tests.mutants.seeds import KNOWN
 

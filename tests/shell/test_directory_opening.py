@@ -5,19 +5,22 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from dynamo.config import Config, load
+from dynamo.core.layout.layout import Layout
+from dynamo.core.ring.ring import RingMember
 from dynamo.errors import DynamoError
 from dynamo.node.directory_opening import note_suspicion, open_directory
 from dynamo.storage.disk.chunks import FileChunks, digest_of
 from dynamo.storage.disk.disk import LocalDisk
 from dynamo.storage.disk.worker_threads import run_here
 from dynamo.storage.salvage import inspection
+from dynamo.storage.state.layout_store import LayoutStore
 from dynamo.storage.state.node_state import NodeState
 from tests.support.damage import overwrite, page_with
 from tests.support.disk import BUCKET_ID, build_records, draft, now
@@ -176,3 +179,15 @@ def test_a_large_store_is_read_completely_only_after_a_suspicion(
     note_suspicion(where)
     with running(where) as disk:
         assert disk.health.set_aside.stores
+
+
+@pytest.mark.parametrize("other", ["n1/2", "n2"])
+def test_only_another_host_can_make_up_for_missing_chunks(where: Path, other: str) -> None:
+    layout = Layout(1, 1, (RingMember("n1"), RingMember(other)))
+    with running(where) as disk:
+        committer = build_records(disk.engine, FileChunks(where / "chunks", run_here)).committer
+        now(LayoutStore(disk.engine, committer, NodeState(disk.engine, committer)).adopt(layout))
+    shutil.rmtree(where / "chunks")
+    refusal = pytest.raises(DynamoError, match="is empty or missing")
+    with nullcontext() if other == "n2" else refusal, running(where):
+        pass

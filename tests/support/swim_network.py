@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from dynamo.core.ring.hosts import hosts_of, member_name
 from dynamo.core.swim.effects import (
     Effect,
     ExchangeState,
@@ -25,7 +26,7 @@ from dynamo.core.swim.effects import (
     SendDatagram,
 )
 from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.swim.member import Liveness, MemberRecord
+from dynamo.core.swim.member import Liveness, MemberId, MemberRecord
 from dynamo.core.swim.messages import DATAGRAM_BYTES_MAX, KINDS, State
 from dynamo.core.swim.settings import LAN, GossipSettings
 from dynamo.wire.gossip_codec import BadDatagram, GossipCodec, encode_state
@@ -127,6 +128,30 @@ class SwimNetwork(Agenda):
             self.run(spread / count)
         self.run(settle)
         return names
+
+    def grow_hosts(self, hosts: int, processes: int) -> list[str]:
+        """Start the members of hosts n0, n1, ... which know each other from the start."""
+        names = [member_name(f"n{i}", k) for i in range(hosts) for k in range(processes)]
+        members = tuple(self.add(name, disk={"incarnation": 1}).swim.me for name in names)
+        for name in names:
+            node, others = self.nodes[name], tuple(m for m in members if m.name != name)
+            sender = MemberId(others[0].name, others[0].identity, others[0].incarnation)
+            node.swim.receive_state(self.now, State("test", sender, others))
+            node.swim._post.rumours.clear()
+            self._arm(node)
+        self.run(2 * self.settings.probe_interval)
+        self.seen.clear()
+        return names
+
+    def seconds_until_dead(self, names: Iterable[str]) -> float:
+        """Kill members, and return how long it takes until all others hold them dead."""
+        began, names = self.now, list(names)
+        for name in names:
+            self.kill(name)
+        while not all(self.all_say(name, "dead") for name in names):
+            assert self.now < began + 300, "a death is not noticed"
+            self.run(0.1)
+        return self.now - began
 
     def kill(self, name: str) -> None:
         """End a process without a message to the others."""
@@ -359,7 +384,7 @@ class SwimNetwork(Agenda):
             check_verdict(node, effect, self.now)
         if effect.event == "suspected":
             running = node.swim.members()
-            count = sum(m.is_running for m in running)
+            count = len(hosts_of(m.name for m in running if m.is_running))
             node.suspected[name] = (self.now - node.stalled, count)
         elif effect.member.is_running:
             node.suspected.pop(name, None)

@@ -30,7 +30,7 @@ ready, and the others join later."""
 
 
 @attrs.define(eq=False)
-class HostProcesses:
+class HostMembers:
     """The members that hosts should have in the ring.
 
     `me` is this node as it is configured, and `count` the number of processes of its host.

@@ -23,7 +23,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.cluster.layout.host_processes import HostProcesses
+from dynamo.cluster.layout.host_processes import HostMembers
 from dynamo.cluster.layout.proposer import BACKOFF_S, Proposer
 from dynamo.cluster.layout.ring_cache import RingCache
 from dynamo.cluster.layout.trackers import FOLLOW_S, LocalProgress, TrackerHost, UpdateTrackers
@@ -44,6 +44,8 @@ from dynamo.wire.peer_messages import PeerReply, PeerRequest
 
 TICK_S = 0.5
 """Seconds between two checks whether there is something to propose."""
+REST_S = 10.0
+"""The same for a further member of a host, which proposes nothing, while the ring is at rest."""
 LATE_S = 3.0
 """Seconds that the last ballot for a change may take. If it takes longer, this process was stopped
 meanwhile."""
@@ -70,7 +72,7 @@ log = make_logger()
 class LayoutHost(TrackerHost, Protocol):
     """The knowledge about the members that the layout service needs."""
 
-    processes: HostProcesses
+    processes: HostMembers
 
     def replica(self, name: str) -> Replica:
         """Return a member's replica. For this node's name it is the local one."""
@@ -432,12 +434,16 @@ class LayoutService:
             return
         if self._host.processes.is_unwanted(self.layout):
             self.stop()
-            self._host.layout_changed(True, True)
+            # A disk that has lost only its layout may have data that a ring needs.
+            is_spare = self.layout.version > 0 or not self._layout_store.node_state.actor
+            self._host.layout_changed(True, is_spare)
             return
         self._poked = False
         self._timer = self._clock.callLater(TICK_S, self._tick)
         self.trackers.follow(self.layout, self._clock.seconds())
         self.advance_progress()
+        if not (is_first(self.me.name) or self._poked) and self._is_at_rest:
+            self._timer.reset(REST_S)
         self._host.invite_processes()
         self.trackers.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
@@ -450,6 +456,13 @@ class LayoutService:
             proposed = Deferred.fromCoroutine(self.propose(make, TRY_S))
             proposed.addErrback(self._not_decided)
             proposed.addBoth(self._proposed)
+
+    @property
+    def _is_at_rest(self) -> bool:
+        """True if the ring has this node and does not change, and all members know that."""
+        layout = self.layout
+        is_known = self.min_layout == self.acked_version == layout.version
+        return is_known and layout.stage == "steady" and layout.in_ring(self.me.name)
 
     def advance_progress(self) -> None:
         """Acknowledge the present layout once no request uses an older one. Raise `min_layout` once

@@ -180,6 +180,8 @@ class Ring:
 
     def _fallbacks(self, partition: int) -> tuple[str, ...]:
         owners = self._placed.owners[partition]
+        if len(owners) == len(self.hosts):
+            return ()
         walk = self._placed.walks[partition]
         waiting = [node for node in walk if node not in owners]
         if len(walk) < len(self.hosts):

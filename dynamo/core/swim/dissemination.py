@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import msgspec
 
+from dynamo.core.ring.hosts import host_of, is_first
 from dynamo.core.swim.broadcast_queue import BroadcastQueue, retransmit_limit
 from dynamo.core.swim.effects import SendDatagram
 from dynamo.core.swim.member import Liveness, MemberRecord, Update
 from dynamo.core.swim.member_table import Entry, MemberTable
-from dynamo.core.swim.messages import MESSAGE_BYTES_MAX, GossipMessage, Message, size
+from dynamo.core.swim.messages import MESSAGE_BYTES_MAX, GossipMessage, Message, Ping, size
 from dynamo.core.swim.state import MachineState
 
 GOSSIP = ("gossip", "")
@@ -93,7 +94,7 @@ class Disseminator:
         updates: list[Update] = []
         if to is not None and self._accused(to):
             updates.append(Update(to.member, to.accuser))
-        if is_known and len(self.rumours):
+        if is_known and len(self.rumours) and not self._shares_fate(message):
             room = MESSAGE_BYTES_MAX - HEADER_BYTES - size(message) - sum(map(size, updates))
             # The accusation is attached already. A queued update about the same member would
             # repeat it.
@@ -112,8 +113,20 @@ class Disseminator:
             return self._local.settings.lifeguard
         return not entry.member.is_running
 
+    def _shares_fate(self, message: Message) -> bool:
+        """Return True if a message probes a member, and another one of its host is suspect.
+
+        Such probes come many at once, and would use up the updates on members that are dead.
+        """
+        beside = self._table.running_beside(message.target) if isinstance(message, Ping) else ()
+        return any(entry.member.liveness is Liveness.SUSPECT for entry in beside)
+
     def _listens(self, entry: Entry) -> bool:
         """Return True if gossip rounds reach this member. A member that died recently is included,
         so that it can refute if it is up after all."""
+        name = entry.member.name
+        if not is_first(name) and host_of(name) != host_of(self._local.me.name):
+            # A dead host would swallow many updates. If it is up, its first member passes them on.
+            return entry.member.liveness is Liveness.ALIVE
         recent = self._local.now - entry.since <= self._local.settings.gossip_to_dead
         return entry.member.is_running or (entry.member.liveness is Liveness.DEAD and recent)

@@ -13,7 +13,8 @@ so as confirmations are needed. So a healthy suspect hears of the suspicion soon
 is confirmed sooner.
 
 The members of a host often fail together. So helpers come from other hosts, and a node that finds
-one member silent probes the others of that host at once.
+one member silent probes the others of that host at once. For the same reason, only the first member
+of a host probes at the full rate.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import Literal
 
 import attrs
 
-from dynamo.core.ring.hosts import host_of, index_of
+from dynamo.core.ring.hosts import host_of, is_first
 from dynamo.core.swim.dissemination import Disseminator
 from dynamo.core.swim.effects import ExchangeState, OperatorNotice, ProbeByStream
 from dynamo.core.swim.liveness_rules import LivenessRules
@@ -37,6 +38,10 @@ DEADLINE = "deadline"
 
 PROBES_MAX = 64
 """Number of probes that may run at the same time."""
+
+FURTHER_SLOWER_MIN = 4
+"""The further members of a host wait as many times longer between two probes as it has members, and
+at least so many times."""
 
 REFUSED_SHARE = 0.25
 """Share of their time that the helpers still get after the target's port refused a connection."""
@@ -87,10 +92,16 @@ class Prober:
     def probe_next(self) -> None:
         """Probe the next member in the probe order, and schedule the probe after it."""
         local = self._local
-        local.timers.set(ROUND, local.now + local.awareness.scale(local.settings.probe_interval))
-        entry = self._table.next_target()
-        if entry is not None:
+        interval = local.settings.probe_interval
+        if not is_first(local.me.name):
+            interval *= max(FURTHER_SLOWER_MIN, 1 + len(self._table.running_beside(local.me.name)))
+        local.timers.set(ROUND, local.now + local.awareness.scale(interval))
+        # Probes within its host do not use up the turn of a first member, which watches the others.
+        watches_hosts = is_first(local.me.name) and self._table.hosts_running(local.me.name) > 1
+        while (entry := self._table.next_target()) is not None:
             self.probe(entry)
+            if not watches_hosts or host_of(entry.member.name) != local.me.name:
+                return
 
     def probe(self, entry: Entry) -> None:
         """Ping a member, unless a probe of it is running."""
@@ -116,11 +127,8 @@ class Prober:
     def confirm(self, entry: Entry) -> None:
         """Perhaps probe a member that others suspect. The decision is random."""
         settings, me = self._local.settings, self._local.me.name
-        # A host confirms once, so its members divide the suspects among them.
-        beside = [index_of(other.member.name) for other in self._table.running_beside(me)]
-        place = sum(index < index_of(me) for index in beside)
-        if index_of(entry.member.name) % (len(beside) + 1) != place:
-            return
+        if not is_first(me):
+            return  # A host confirms only once.
         # On average, 2 * `confirmations` hosts decide to probe the suspect.
         share = 2 * settings.confirmations / self._table.hosts_running(me)
         if settings.lifeguard and self._local.rng.random() < share:
@@ -238,11 +246,9 @@ class Prober:
             and entry.member.is_running
         ):
             self._local.add_count("probes_failed")
-            is_news = entry.member.liveness is Liveness.ALIVE
             self._verdicts.suspect(entry, refused=probe.refused)
-            for other in self._table.running_beside(entry.member.name) if is_news else ():
-                if other.member.liveness is Liveness.ALIVE:
-                    self.probe_soon(other)
+            for other in self._table.running_beside(entry.member.name):
+                self.probe_soon(other)
 
     def _by_stream_only(self, probe: Probe) -> None:
         """Exchange the full state over TCP, because datagrams do not reach the member."""

@@ -18,7 +18,7 @@ import attrs
 
 from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
-from dynamo.sim.faults.hosts import Supervisor
+from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
 from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
 from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
@@ -288,7 +288,7 @@ class Faults:
             wrong=oracle.serves,
         )
         if len(world.names) > len(world.counts):
-            supervisor = Supervisor(
+            supervisor = SimulatedSupervisor(
                 world, self._processes, oracle.layout, oracle.joins, oracle.goes
             )
             world.schedule.callLater(0.0, supervisor.look)

@@ -2,7 +2,7 @@
 
 The plan of such a run is drawn for hosts like any other one. `spread` then decides for each fault
 whether it hits a whole host or one of its processes, and for each request which process gets it.
-During the run a `Supervisor` does what the first process of a real host does for the others.
+During the run a `SimulatedSupervisor` starts and ends the further processes.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class _Drawing:
 
 
 @attrs.define(eq=False)
-class Supervisor:
+class SimulatedSupervisor:
     """Starts the further processes that a host is configured for, and ends those of a host that is
     out of the ring.
 

@@ -21,6 +21,7 @@ from dynamo.storage.disk.group_commit import GroupCommitter
 from dynamo.storage.disk.transaction import frees_space
 from dynamo.storage.records import accounting
 from dynamo.storage.state.node_state import REFILL, NodeState
+from dynamo.storage.state.store_format import BARRIER
 from dynamo.wire.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 
 LAYOUT_ROW = b"layout"
@@ -75,8 +76,12 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> bool:
-            if layout.order <= _layout(txn).order:
+            if layout.order <= (before := _layout(txn)).order:
                 return False
+            if layout.has_further_members:
+                txn.put("meta", BARRIER, ROW_FORMAT)
+            elif before.has_further_members:
+                txn.delete("meta", BARRIER)
             accounting.write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
             if refill:
                 accounting.write_fact(txn, REFILL, ROW_FORMAT)

@@ -1,0 +1,76 @@
+"""Mutants of hosts with several members: placement, votes, and the number of processes."""
+
+from __future__ import annotations
+
+from tests.mutants.patch import Edit, Mutant
+
+RING = "dynamo.core.ring.ring:Ring"
+
+MUTANTS = (
+    Mutant(
+        "two-copies-on-a-host",
+        "The second owner of a partition is another process of the first owner's host.",
+        ("I20", "I6", "I16"),
+        (
+            Edit(
+                f"{RING}.__init__",
+                "    self._held = ",
+                "    self._owners = [\n"
+                "        (a, *([n for n in self.members_of(host_of(a)) if n != a] + o)[:1],"
+                "        *o[1:])\n"
+                "        for a, *o in filter(None, self._owners)\n"
+                "    ] or self._owners\n"
+                "    self._held = ",
+            ),
+        ),
+    ),
+    Mutant(
+        "owners-host-stands-in",
+        "Another process of an owner's host is a fallback, so one host acknowledges twice.",
+        ("I20",),
+        (
+            Edit(
+                f"{RING}.ranking",
+                "self._fallbacks(partition)",
+                "tuple(n for o in self._owners[partition] for n in self.members_of(host_of(o)) "
+                "if n != o) + self._fallbacks(partition)",
+            ),
+        ),
+    ),
+    Mutant(
+        "every-process-votes",
+        "Each process votes on the next layout, so one large host is a majority.",
+        ("I16",),
+        (
+            Edit(
+                "dynamo.core.layout.paxos:acceptors",
+                "frozenset(ring.hosts)",
+                "frozenset(member.name for member in ring.members)",
+            ),
+        ),
+    ),
+    Mutant(
+        "surplus-process-stays",
+        "A host never asks for fewer members than the ring has of it.",
+        ("I16",),
+        (
+            Edit(
+                "dynamo.cluster.layout.host_processes:HostMembers.own_members",
+                "min(self.count, self.invited(layout))",
+                "self.invited(layout)",
+            ),
+        ),
+    ),
+    Mutant(
+        "process-comes-uninvited",
+        "The new processes of a host take each other for the cluster.",
+        ("I16", "I9"),
+        (
+            Edit(
+                "dynamo.core.swim.joining:_is_uninvited",
+                "if node.incarnation or is_first(node.name):",
+                "if True:",
+            ),
+        ),
+    ),
+)
