@@ -17,6 +17,7 @@ from typing import Any
 import attrs
 
 from dynamo.config import Config
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.actors import node_of, random_epoch
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.log import make_logger
@@ -244,12 +245,17 @@ class _Opening:
         (log.error if is_loss else log.warn)("{told}", told=told)
 
     def _is_alone(self) -> bool:
-        """Return True unless the data directory or the configuration know of other members."""
+        """Return True unless the data directory or the configuration know of other hosts.
+
+        The other processes of this host have no copies of its files.
+        """
+        config, own = self.config, [self.config.node.host]
         if layout := self.found.fact(LAYOUT_ROW):
-            return LAYOUT.decode(layout).names() == (self.config.node.name,)
-        config = self.config
+            return hosts_of(LAYOUT.decode(layout).names()) == own
+        if members := self._members():
+            return hosts_of(members) == own
         seeds = set(config.cluster.seeds) - {config.listen.cluster, config.advertise.cluster}
-        return not (self._members() or seeds)
+        return not seeds
 
     def _members(self) -> set[str]:
         """Return the names of the other members that the directory remembers."""

@@ -30,6 +30,10 @@ USUAL = 3
 PREFIX = b"format"
 """The beginning of the row's key. A blank and the number follow, except in format 1."""
 
+BARRIER = b"format 05"
+"""A row that earlier releases take for format 5, and that this one ignores. It exists while the
+layout has hosts with several members. Unlike a format it can go again."""
+
 _REMEMBERED = "store format"
 
 
@@ -40,7 +44,8 @@ def row_of(number: int) -> bytes:
 
 def format_in(rows: Iterable[bytes]) -> int:
     """Return the highest format that these keys of `meta` name, or 0 if they name none."""
-    ends = [row.removeprefix(PREFIX).strip() or b"1" for row in rows if row.startswith(PREFIX)]
+    named = [row for row in rows if row.startswith(PREFIX) and row != BARRIER]
+    ends = [row.removeprefix(PREFIX).strip() or b"1" for row in named]
     return max((int(end) for end in ends if end.isdigit()), default=0)
 
 
@@ -87,7 +92,7 @@ def check_format(number: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def _rows(view: View) -> list[bytes]:
-    return [row for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX))]
+    return [row for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX)) if row != BARRIER]
 
 
 def _is_sealed(row: bytes, data: bytes) -> bool:
