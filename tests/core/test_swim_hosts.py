@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statistics import median
+import pytest
 
 from dynamo.core.ring.hosts import by_host, host_of
 from dynamo.core.swim import suspicion
@@ -23,12 +23,15 @@ def test_helpers_run_on_third_hosts_if_there_are_any() -> None:
         assert [host_of(entry.member.name) for entry in helpers] == [wanted] * 3
 
 
-def test_a_dead_host_is_noticed_about_as_soon_as_a_single_node() -> None:
-    def seconds(processes: int) -> float:
-        nets = [SwimNetwork(seed, check=False) for seed in range(6)]
-        return median(n.seconds_until_dead(by_host(n.grow_hosts(5, processes))["n4"]) for n in nets)
-
-    assert seconds(6) < seconds(1) + 1.5 * LAN.probe_interval
+@pytest.mark.parametrize("seed", range(4))
+def test_one_silent_process_gives_its_dead_host_away(seed: int) -> None:
+    net = SwimNetwork(seed)
+    own = by_host(net.grow_hosts(5, 6))["n4"]
+    net.seconds_until_dead(own)
+    suspected = [net.events("suspected", name)[0].at for name in own]
+    assert max(suspected) < min(suspected) + LAN.probe_deadline
+    shortest, _ = suspicion.bounds(LAN, 5)
+    assert net.now < max(suspected) + shortest + LAN.probe_interval
 
 
 def test_at_rest_a_process_costs_less_than_a_single_node() -> None:
