@@ -30,6 +30,7 @@ from twisted.internet.task import deferLater
 from dynamo.background.outcomes import all_results
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.core.repair.merkle import fingerprint
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.record import RETRIED_MS
 from dynamo.errors import Corrupt, DynamoError, NotReady, PeerBroke
@@ -95,7 +96,7 @@ class TombstoneCollector:
         names = self._names()
         away = [name for name in names if not self.view.is_healthy(name)]
         if away:
-            self._note(f"{', '.join(away)} must be up, because all members have to agree")
+            self._note(f"{', '.join(hosts_of(away))} must be up, because all members have to agree")
             return False
         await self._load()
         batch = self._gather()

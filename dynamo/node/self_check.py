@@ -38,7 +38,7 @@ from dynamo.core.problems.snapshot import (
     Problem,
     Snapshot,
 )
-from dynamo.core.ring.hosts import host_of
+from dynamo.core.ring.hosts import by_host, host_of
 from dynamo.core.room import DAY_S, seconds_until_full
 from dynamo.core.swim.member import Liveness
 from dynamo.interfaces import Replica, RingChangeStatus
@@ -50,7 +50,6 @@ from dynamo.node.parts import NodeParts
 from dynamo.node.room import RoomWatch
 from dynamo.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.storage.state.room_store import usable_bytes
-from dynamo.wire.node_info import NodeInfo
 
 LOOK_S = 5.0
 """Seconds from one check to the next."""
@@ -166,7 +165,8 @@ class SelfCheck:
 
     def underway(self) -> RingChangeStatus:
         """Return how far a change of the ring is, from the reports of all members."""
-        return underway(self.background.moving(), self.view.peers.infos())
+        others = {info.name: info.moved for info in self.view.peers.infos()}
+        return underway({self.view.name: self.background.moving(), **others})
 
     def snapshot(self) -> Snapshot:
         """Return the present state of this node and its peers, from which problems are derived."""
@@ -390,14 +390,17 @@ def build_processes(parts: NodeParts, identity: NodeIdentity) -> OwnProcesses:
     return processes
 
 
-def underway(mine: TransferReport, hellos: Iterable[NodeInfo]) -> RingChangeStatus:
-    """Return how far a change of the ring is. `mine` is this node's report, and `hellos` have those
-    of the other members."""
-    all_moved = [mine, *(hello.moved for hello in hellos)]
+def underway(reports: Mapping[str, TransferReport]) -> RingChangeStatus:
+    """Return how far a change of the ring is, from the report of each member.
+
+    Of the processes of a host that wait, the first one speaks for all.
+    """
+    all_moved = list(reports.values())
+    waiting = by_host(name for name, moved in reports.items() if moved.why)
     known = [moved.progress for moved in all_moved if moved.progress is not None]
     seconds = [p.seconds_left for p in known if p.seconds_left is not None]
     return RingChangeStatus(
-        waits_for=tuple(moved.why for moved in all_moved if moved.why),
+        waits_for=tuple(reports[names[0]].why for names in waiting.values()),
         transfers=tuple(move for moved in all_moved for move in moved.moves),
         partitions_left=sum(progress.partitions_left for progress in known),
         bytes=sum(progress.bytes for progress in known),

@@ -19,7 +19,6 @@ from dynamo.errors import NoSuchMember, NotReady, Refused
 from dynamo.interfaces import Liveness, RingChangeStatus
 from dynamo.node.self_check import underway
 from dynamo.wire.control_messages import LayoutAccept, LayoutPrepare
-from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerRequest
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
@@ -303,33 +302,28 @@ def moving(source: str, target: str) -> Moving:
     return Moving(source, target, 7, 100, 10.0, None)
 
 
-def hello(name: str, moved: TransferReport) -> NodeInfo:
-    return NodeInfo(
-        name, "c", 8, "z", 1.0, "a", "c", name, "b", True, {}, {}, "", 0, 0, moved=moved
-    )
-
-
 def test_no_progress_is_reported_without_a_change() -> None:
-    assert underway(TransferReport(), [hello("n2", TransferReport())]) == RingChangeStatus()
+    assert underway({"n1": TransferReport(), "n2": TransferReport()}) == RingChangeStatus()
 
 
 def test_the_progress_is_the_sum_over_all_members() -> None:
     """The time left is that of the slowest member that can tell it."""
     mine = TransferReport((moving("n2", "n1"),), Progress(1, 4, 1000, 10.0, 30.0), "")
-    others = [
-        hello("n2", TransferReport((), None, "n3 is not there.")),
-        hello("n3", TransferReport((moving("n1", "n3"),), Progress(2, 6, 500, 10.0, 90.0), "")),
-        hello("n4", TransferReport((), Progress(0, 8, 0, 0.0, None), "It counts its keys first.")),
-    ]
-    assert underway(mine, others) == RingChangeStatus(
+    others = {
+        "n2": TransferReport((), None, "n3 is not there."),
+        "n3": TransferReport((moving("n1", "n3"),), Progress(2, 6, 500, 10.0, 90.0), ""),
+        "n4": TransferReport((), Progress(0, 8, 0, 0.0, None), "It counts its keys first."),
+        "n4/2": TransferReport((), None, "Another process of the host waits too."),
+    }
+    assert underway({"n1": mine, **others}) == RingChangeStatus(
         waits_for=("n3 is not there.", "It counts its keys first."),
         transfers=(moving("n2", "n1"), moving("n1", "n3")),
         partitions_left=18,
         bytes=1500,
         seconds_left=90.0,
     )
-    assert underway(TransferReport(), others[2:]).seconds_left is None
-    assert underway(mine, ()).seconds_left == 30.0
+    assert underway({"n4": others["n4"]}).seconds_left is None
+    assert underway({"n1": mine}).seconds_left == 30.0
 
 
 def split(cluster: GossipCluster) -> tuple[TestNode, TestNode]:

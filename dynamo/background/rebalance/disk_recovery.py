@@ -18,6 +18,7 @@ import attrs
 
 from dynamo.background.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.core.repair.progress import Pair
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.log import make_logger
 from dynamo.replica.read_dependencies import is_given_up, is_there
 from dynamo.storage.state.node_state import NodeState
@@ -149,7 +150,7 @@ class DiskRecovery:
         self._has_the_rest = not (found[AWAY] or found[HERE] or found[LOST])
         if not self.puller.has_room:
             return NO_ROOM
-        told = [why.format(names=", ".join(sorted(n))) for why, n in found.items() if n]
+        told = [why.format(names=", ".join(hosts_of(sorted(n)))) for why, n in found.items() if n]
         return f"This node still has to recover data from {'; and from '.join(told)}."
 
     def _note(self, why: str) -> None:

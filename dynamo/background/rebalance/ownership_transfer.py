@@ -17,7 +17,7 @@ one, because that member may have sent writes to the present owners only.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import attrs
 
@@ -26,6 +26,7 @@ from dynamo.background.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.core.layout.data_requirements import Moving, PullRequirements, pull_requirements
 from dynamo.core.layout.layout import NONE, Layout
 from dynamo.core.repair.progress import Progress
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.ring.ring import Ring
 from dynamo.interfaces import RingChangeControl
 from dynamo.log import make_logger
@@ -230,24 +231,24 @@ class OwnershipTransfer:
             if waiting:
                 names = sorted({name for missed in waiting.values() for name in missed})
                 return (
-                    f"{len(waiting)} partitions wait for {', '.join(names)}, because too few of "
+                    f"{len(waiting)} partitions wait for {_listed(names)}, because too few of "
                     "their owners are up. Start them again, or remove those that are gone for good."
                 )
             unready = self.puller.members_not_ready()
             if unready:
                 return (
-                    f"{', '.join(unready)} must first count its keys or recover its lost data, or "
+                    f"{_listed(unready)} must first count its keys or recover its lost data, or "
                     "get the files of a bucket that has more copies now. Its partitions are copied "
                     "then."
                 )
             if not self.puller.has_room:
                 return NO_ROOM
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
-            return f"Not all data of {', '.join(peers)} is copied yet. This node asks again soon."
+            return f"Not all data of {_listed(peers)} is copied yet. This node asks again soon."
         leavers = self.missing_from_leavers()
         if leavers:
             return (
-                f"This node must first copy what {', '.join(leavers)} has, before it leaves. If it "
+                f"This node must first copy what {_listed(leavers)} has, before it leaves. If it "
                 "is down, start it again, or remove it if it is gone for good."
             )
         return self.hint_transfer.why(coming)
@@ -278,3 +279,8 @@ class OwnershipTransfer:
         if why and now >= self._told_at:
             self._told_at = NEVER
             log.info("The ring does not change yet: {why}", why=why)
+
+
+def _listed(members: Iterable[str]) -> str:
+    """Return the nodes of members, as a list in a sentence."""
+    return ", ".join(hosts_of(members))
