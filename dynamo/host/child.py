@@ -48,7 +48,7 @@ class Child(ProcessProtocol):
     _decoder: messages.Decoder = attrs.field(factory=messages.Decoder)
     _process: Any = None
 
-    def spawn(self, reactor: Any) -> None:
+    def spawn(self, reactor: Any, heartbeat: int) -> None:
         """Start the process, with the code of this one. It waits for the order `Start`."""
         code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
         path = [*sys.path, code] if code not in sys.path else sys.path
@@ -56,7 +56,8 @@ class Child(ProcessProtocol):
         environment.pop("NOTIFY_SOCKET", None)
         words = [sys.executable, "-P", "-m", "dynamo.host", str(os.getpid()), f"{self.index + 1}"]
         pipes = {messages.ORDERS: "w", 1: "r", messages.LOG: "r", messages.REPORTS: "r"}
-        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=pipes)
+        handles = {**pipes, messages.HEARTBEAT: heartbeat}
+        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=handles)
 
     @property
     def is_serving(self) -> bool:

@@ -18,9 +18,11 @@ from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
 from dynamo.config.members import member_config
+from dynamo.core.problems.snapshot import Problem
 from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.errors import DynamoError
 from dynamo.host import messages
+from dynamo.host.heartbeat import SleepingDetector
 from dynamo.host.passing.link import link_address
 from dynamo.host.passing.owners import OwnerFinder
 from dynamo.host.passing.receiver import RequestReceiver
@@ -30,14 +32,16 @@ from dynamo.long_turns import TurnWatch
 from dynamo.node import Node
 from dynamo.node.data_directory import OutOfRing
 from dynamo.node.directory_opening import note_suspicion
+from dynamo.node.shared_limits import return_free_memory
 from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node
 from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.signals import allow_more_stops
 
 LOOK_S = 0.1
-"""Seconds between two reports while the member does not serve clients. They grow to `SERVING_S`."""
-SERVING_S = 5.0
-"""The same while it does."""
+"""Seconds between two reports while the member does not serve clients. They grow to `LOOK_MAX_S`.
+While it does, it reports after each of its regular checks."""
+
+LOOK_MAX_S = 5.0
 
 log = logging.make_logger()
 
@@ -88,9 +92,12 @@ class Member:
         self._receiver: RequestReceiver | None = None
         # The supervisor starts the process again, so it needs no command for that.
         self._restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
+        pauses = SleepingDetector(reactor, messages.HEARTBEAT)
         preparation = attrs.evolve(start.host, config=config)
         try:
-            self._node: Node = make_real_node(config, reactor, self._damaged, preparation)
+            self._node: Node = make_real_node(
+                config, reactor, self._damaged, preparation=preparation, pauses=pauses
+            )
         except DynamoError as error:
             _refuse(str(error))
         self._node.on_left = lambda: reactor.callLater(0, self._left)
@@ -118,8 +125,10 @@ class Member:
         ProcessReader(reactor, self, "orders", messages.ORDERS)
         reactor.addSystemEventTrigger("before", "shutdown", self._shut_down)
         node.view.watch_ring(self._look_soon)
+        node.self_check.on_look = self._report_status
         self._look()
         freeze_objects()
+        return_free_memory()
 
     def childDataReceived(self, name: str, data: bytes) -> None:
         """Carry out the orders in these bytes. `ProcessReader` calls this."""
@@ -148,19 +157,25 @@ class Member:
 
     def _look_soon(self) -> None:
         self._pause_s = LOOK_S
-        if self._timer is not None and self._timer.active():
-            self._timer.reset(0)
+        self._look_in(0.0)
 
-    def _look(self) -> None:
+    def _look_in(self, seconds: float | None) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        node, why = self._node, self._node.self_check.why_not_ready()
+        if seconds is not None and not self._is_stopping:
+            self._timer = self._reactor.callLater(seconds, self._look)
+
+    def _look(self) -> None:
+        self._report_status(self._node.self_check.why_not_ready())
+
+    def _report_status(self, why: Problem | None) -> None:
+        node = self._node
         if why is None and self._receiver is None:
             self._begin_passing()
         port = self._config.listen.cluster.port
         _report(messages.ProcessStatus(why, node.client_ports.is_open, port, self._find_in_ring()))
-        self._pause_s = SERVING_S if why is None else min(self._pause_s * 1.05, SERVING_S)
-        self._timer = self._reactor.callLater(self._pause_s, self._look)
+        self._pause_s = LOOK_S if why is None else min(self._pause_s * 1.05, LOOK_MAX_S)
+        self._look_in(None if why is None else self._pause_s)
 
     def _begin_passing(self) -> None:
         """Pass requests to the owners of their files from now on, and take those of the others."""
@@ -196,6 +211,7 @@ class Member:
 
     def _shut_down(self) -> Deferred[None]:
         self._is_stopping = True
+        self._look_in(None)
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
@@ -207,6 +223,4 @@ class Member:
         self._node.self_check.stop()  # It is no problem that they stop too.
         _report(messages.Finished())
         await self._may_stop
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
         await self._node.stopService()

@@ -22,10 +22,10 @@ from twisted.python.failure import Failure
 from dynamo import log as logging
 from dynamo.config.first_start import Preparation
 from dynamo.config.members import member_directory
-from dynamo.core.phrases import spoken_names
 from dynamo.core.problems.snapshot import Problem
 from dynamo.host import directories, messages, ports
 from dynamo.host.child import Child
+from dynamo.host.heartbeat import Heartbeat
 from dynamo.host.log_relay import LogRelay
 from dynamo.storage.disk.worker_threads import Run
 
@@ -75,6 +75,8 @@ class Supervisor(Service):
 
     def startService(self) -> None:
         super().startService()
+        self._heartbeat = Heartbeat(self._reactor)
+        self._heartbeat.beat()
         listen, node = self._host.config.listen, self._node
         for address in filter(None, (listen.api, listen.s3, listen.admin)):
             try:
@@ -118,7 +120,7 @@ class Supervisor(Service):
         child = self._children[index] = Child(index, self._relay, self._changed)
         self._began[index] = self._reactor.seconds()
         try:
-            child.spawn(self._reactor)
+            child.spawn(self._reactor, self._heartbeat.handle)
         except OSError as error:
             child.refusal, child.end = f"It gets no process ({error.strerror}).", "at once"
         self._changed(child)
@@ -175,10 +177,10 @@ class Supervisor(Service):
         if any(status.is_listening for status in told):
             self._has_started = True
             log.info(
-                "{node} runs {count}. Other nodes must reach them on {ports}, by TCP and UDP.",
+                "{node} runs {count}. Other nodes must reach them by TCP and UDP on {ports}.",
                 node=self._node.name,
                 count=f"{len(told)} processes" if len(told) > 1 else "one process",
-                ports=spoken_names([f"{status.cluster_port}" for status in told]),
+                ports=", ".join(str(status.cluster_port) for status in told),
             )
             self.on_started()
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.threads import deferToThreadPool
 
 from dynamo.config import Config
-from dynamo.config.first_start import Preparation
 from dynamo.storage.disk.worker_threads import Run
 
 if TYPE_CHECKING:
@@ -34,9 +33,9 @@ def make_real_node(
     config: Config,
     reactor: Any,
     on_damage: Callable[[str], object],
-    preparation: Preparation | None = None,
+    **of_host: Any,
 ) -> Node:
-    """Return a node that has not been started. `preparation` is that of `makeNode`.
+    """Return a node that has not been started. `of_host` has further arguments of `makeNode`.
 
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
@@ -53,7 +52,7 @@ def make_real_node(
         open_disk=partial(open_directory, config, reactor, damaged),
         aside=run_aside(reactor),
         open_files=raise_open_files(),
-        preparation=preparation,
+        **of_host,
     )
 
 
