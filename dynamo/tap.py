@@ -243,13 +243,13 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
 def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:
     """Return the service of a node whose members run in processes of their own."""
     from dynamo.host.log_relay import LogRelay
-    from dynamo.host.supervisor import STOP_S, Supervisor
+    from dynamo.host.supervisor import STOP_S, HostSupervisor
 
     if sys.platform != "linux":
         raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")
     use_monotonic_time(reactor, NODE_CLOCK)
     relay = LogRelay(globalLogPublisher, time.time)
-    supervisor = Supervisor(prepare(config, os.urandom), reactor, relay, run_aside(reactor))
+    supervisor = HostSupervisor(prepare(config, os.urandom), reactor, relay, run_aside(reactor))
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_grace + STOP_S + RESTART_S
     heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))

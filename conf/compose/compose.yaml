@@ -15,6 +15,7 @@ services:
     environment:
       DYNAMO_NAME: ${NODE_NAME:?give each machine a name of its own in .env}
       DYNAMO_NODE_ZONE: ${ZONE:-z1}
+      DYNAMO_NODE_PROCESSES: ${PROCESSES:-}
       DYNAMO_ADVERTISE_API: ${ADDRESS:?give the address of this machine in .env}:8001
       DYNAMO_ADVERTISE_S3: ${ADDRESS}:9001
       DYNAMO_ADVERTISE_CLUSTER: ${ADDRESS}:7001

@@ -38,6 +38,10 @@ CALM_S = 20.0
 START_TRIES = 3
 """Ends of one process without a reason after which the host gives up its start."""
 
+TOGETHER_S = 3.0
+"""Seconds for which the ports stay closed at the start, unless all processes are ready. Otherwise
+the first clients would all connect to one process, and find the files of the others missing."""
+
 LOOK_S = 5.0
 SILENT_LOOKS = 12
 """Looks without a report after which a process counts as hanging. The system would go on giving it
@@ -49,7 +53,7 @@ STOP_S = 15.0
 log = logging.make_logger()
 
 
-class Supervisor(Service):
+class HostSupervisor(Service):
     """The processes of a host, as a Twisted service. `aside` runs calls in another thread."""
 
     def __init__(self, host: Preparation, reactor: Any, relay: LogRelay, aside: Run) -> None:
@@ -63,7 +67,7 @@ class Supervisor(Service):
         """The indexes of all processes that this run has started."""
         self._claims: list[socket.socket] = []
         self._token = secrets.token_hex(8)
-        self._has_started = False
+        self._has_started = self._is_patience_over = False
         self._stopped: Deferred[None] | None = None
         self._timers: dict[int | str, IDelayedCall] = {}
         self.on_started: Callable[[], object] = lambda: None
@@ -160,6 +164,12 @@ class Supervisor(Service):
     def _share_clients(self) -> None:
         """Let the ready processes take clients. If none is ready, one tells clients why."""
         entries = self._entries()
+        if not self._is_patience_over:
+            if entries and "together" not in self._timers:
+                self._later("together", TOGETHER_S, self._end_patience)
+            if sum(child.is_ready for child in entries) < self._node.processes:
+                return
+            self._is_patience_over = True
         listening = [child for child in entries if child.has_order(messages.Listen(True))]
         wanted = [child for child in entries if child.is_ready] or listening or entries[:1]
         is_open = any(child.status is not None and child.status.is_listening for child in wanted)
@@ -169,6 +179,10 @@ class Supervisor(Service):
             if child not in wanted:
                 child.order(messages.Listen(False))
 
+    def _end_patience(self) -> None:
+        self._is_patience_over = True
+        self._steer()
+
     def _note_start(self) -> None:
         entries = self._entries()
         told = [child.status for child in entries if child.status is not None]
@@ -176,13 +190,26 @@ class Supervisor(Service):
             return
         if any(status.is_listening for status in told):
             self._has_started = True
-            log.info(
-                "{node} runs {count}. Other nodes must reach them by TCP and UDP on {ports}.",
-                node=self._node.name,
-                count=f"{len(told)} processes" if len(told) > 1 else "one process",
-                ports=", ".join(str(status.cluster_port) for status in told),
-            )
+            self._greet([status.cluster_port for status in told])
             self.on_started()
+
+    def _greet(self, cluster_ports: list[int]) -> None:
+        count = self._node.processes
+        if count > 1:
+            log.info(
+                "{node} runs {count} processes. Other nodes must reach them by TCP and UDP on "
+                "{ports}.",
+                node=self._node.name,
+                count=count,
+                ports=", ".join(map(str, cluster_ports)),
+            )
+        for index in sorted(self._tried - set(range(count))):
+            log.info(
+                "node.processes is {count}, so process {number} only runs until it has handed over "
+                "its data.",
+                count=count,
+                number=index + 1,
+            )
 
     def _ended(self, child: Child) -> None:
         index, number = child.index, child.index + 1

@@ -29,6 +29,10 @@ oneNodePerMachine: true
 nodeSelector: {}
 tolerations: []
 
+# Processes of each node, or auto for one on each core within its limit. Each needs about 100 MiB more
+# memory (docs/OPERATING.md).
+processes: 1
+
 resources:
   requests: {cpu: 500m, memory: 512Mi}
 

@@ -17,7 +17,7 @@ from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
 from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
 from dynamo.cli.setup.own_node import CONF, SECRET, remember_conf
-from dynamo.cli.verbs.unit import node_command
+from dynamo.cli.verbs.unit import node_command, processes_option
 
 if TYPE_CHECKING:
     from dynamo.config import Config
@@ -43,6 +43,7 @@ HEAD = "# `dynamo init` has written this. All other settings have their defaults
     metavar="HOST",
     help="The address at which others reach this machine. By default, `dynamo` finds it out.",
 )
+@processes_option
 @click.option(
     "--set",
     "settings",
@@ -57,6 +58,7 @@ def command(
     name: str | None,
     cluster: str | None,
     address: str | None,
+    processes: str | None,
     settings: tuple[str, ...],
     conf: str,
     no_start: bool,
@@ -79,8 +81,9 @@ def command(
 
     address = check_address(address) if address else choose_address(seeds)
     named = () if cluster is None else (f"cluster.name={cluster}",)
+    counted = () if processes is None else (f"node.processes={processes}",)
     try:
-        values = _values(seeds, name, address, (*named, *settings))
+        values = _values(seeds, name, address, (*named, *counted, *settings))
         if name is None:
             _avoid_twin(conf, values, address)
         config = _configure(conf, values)

@@ -8,6 +8,7 @@ import sys
 import click
 
 from dynamo.cli.failure import Failure
+from dynamo.core.ring.hosts import PROCESSES_MAX
 
 DEFAULT_CONF = "/etc/dynamo/node.yaml"
 
@@ -26,10 +27,12 @@ After=network-online.target
 # The start is complete when the ports are open. `systemctl status` says if the node serves clients.
 Type=notify
 ExecStart={command}
-# A start waits for no other node. But it may have to rebuild a large damaged store.
+{processes}# A start waits for no other node. But it may have to rebuild a large damaged store.
 TimeoutStartSec=infinity
 TimeoutStopSec=30
 Restart=on-failure
+# A node with several processes starts one again by itself.
+OOMPolicy=continue
 DynamicUser=yes
 StateDirectory=dynamo
 # Other users of this machine must not read the files.
@@ -42,6 +45,22 @@ WantedBy=multi-user.target
 """
 
 
+def _check_processes(
+    context: click.Context, option: click.Parameter, given: str | None
+) -> str | None:
+    if given not in (None, "auto", *map(str, range(1, PROCESSES_MAX + 1))):
+        raise click.BadParameter(f"Give a number from 1 to {PROCESSES_MAX}, or auto.")
+    return given
+
+
+processes_option = click.option(
+    "--processes",
+    metavar="N",
+    callback=_check_processes,
+    help="The processes of the node, or auto for one on each core. By default it uses one core.",
+)
+
+
 @click.command()
 @click.option(
     "--conf",
@@ -50,11 +69,15 @@ WantedBy=multi-user.target
     type=click.Path(dir_okay=False),
     help="The configuration of the node.",
 )
-def command(conf: str) -> None:
+@processes_option
+def command(conf: str, processes: str | None) -> None:
     """Print a systemd unit that runs a node with this installation."""
     twistd, *options = words = node_command(conf)
     line = " ".join(_quoted(word) for word in words)
-    click.echo(UNIT.format(twistd=twistd, conf=options[-1], command=line), nl=False)
+    count = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
+    click.echo(
+        UNIT.format(twistd=twistd, conf=options[-1], command=line, processes=count), nl=False
+    )
     closed = _closed_folder(twistd) or _closed_folder(os.path.realpath(sys.executable))
     if closed:
         click.echo(

@@ -97,7 +97,7 @@ def is_own_user(connected: socket.socket) -> bool:
 
 
 @implementer(IReadWriteDescriptor)
-class Link:
+class SiblingLink:
     """One end of a connection. Bytes that the other end has not taken yet count in `budget`.
 
     `receive` gets the messages that have arrived, and `lost` is called once at the end.

@@ -111,7 +111,9 @@ class Origin:
 
     def __init__(self, connected: socket.socket, sites: Sequence[Site]) -> None:
         self._sites, site = sites, sites[0]
-        self.link = links.Link(connected, site.reactor, site.budget, self._receive, self._lost)
+        self.link = links.SiblingLink(
+            connected, site.reactor, site.budget, self._receive, self._lost
+        )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
 

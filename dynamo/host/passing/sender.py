@@ -49,7 +49,7 @@ class Sibling:
 
     def __init__(self, address: str, reactor: Any, budget: MemoryBudget) -> None:
         self._address, self._reactor, self._budget = address, reactor, budget
-        self._link: links.Link | None = None
+        self._link: links.SiblingLink | None = None
         self._passed: dict[int, Passed] = {}
         self._numbers = 0
         self._is_watched = self._is_late = False
@@ -75,7 +75,7 @@ class Sibling:
             made.setblocking(False)
             made.connect(self._address)
             if links.is_own_user(made):
-                self._link = links.Link(
+                self._link = links.SiblingLink(
                     made, self._reactor, self._budget, self._receive, self._lost
                 )
                 self.down_since = None

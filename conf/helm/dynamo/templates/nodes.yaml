@@ -54,6 +54,10 @@ spec:
               value: {{ include "dynamo.seeds" . | quote }}
             - name: DYNAMO_CLUSTER_NAME
               value: {{ .Values.clusterName | default .Release.Name | quote }}
+            {{- if ne (toString (.Values.processes | default 1)) "1" }}
+            - name: DYNAMO_NODE_PROCESSES
+              value: {{ .Values.processes | quote }}
+            {{- end }}
             - name: DYNAMO_ACCESS
               value: keys
             {{- $secret := quote .Values.secretName }}

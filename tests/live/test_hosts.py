@@ -1,0 +1,208 @@
+"""Tests of nodes with several processes: they are killed, frozen, stopped, grown and shrunk."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import re
+import signal
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+from twisted.internet.task import deferLater
+
+from tests.support.processes import POLL_S, Cluster, NoAnswer, Process, reactor, until
+from tests.support.running_clients import RunningClients
+
+pytestmark = pytest.mark.live
+
+JSON = {"Content-Type": "application/json"}
+SIZES = (10, 4_000, 4_000, 60_000, 4_000, 1_200_000)
+
+
+class Writers(RunningClients):
+    """Clients that write new files through these nodes, and read each one back.
+
+    A broken connection is a fault only at a node in `sound`.
+    """
+
+    def __init__(self, cluster: Cluster, nodes: list[str]) -> None:
+        super().__init__(6)
+        self._cluster, self._nodes = cluster, nodes
+        self.sound = set(nodes)
+        self.files: dict[str, bytes] = {}
+        """The acknowledged files, by path."""
+
+    async def _client(self, number: int) -> None:
+        node = self._nodes[number % len(self._nodes)]
+        for count in itertools.count(number):
+            if self._stopping:
+                return
+            path, body = f"/v1/buckets/b/objects/{number}%20{count}", os.urandom(SIZES[count % 6])
+            try:
+                put = await self._cluster.ask(node, "PUT", path, body)
+                if put.status == 200:
+                    self.files[path] = body
+                elif put.status == 503 and len(body) == max(SIZES) and node not in self.sound:
+                    continue  # The only owner has died with a part of the chunks.
+                got = await self._cluster.ask(node, "GET", path)
+                if (put.status, got.status, got.body == body) != (200, 200, True):
+                    self.faults.append(f"{node} {path}: {put} {got.status} {got.body[:200]!r}")
+                self.requests += 2
+            except NoAnswer as error:
+                if node in self.sound:
+                    self.faults.append(str(error))
+            await deferLater(reactor, POLL_S)
+
+    async def check(self, node: str) -> None:
+        """Stop, and find all acknowledged files through a node."""
+        await self.stop()
+        assert self.faults == []
+        for path, body in self.files.items():
+            found = await self._cluster.ask(node, "GET", path)
+            assert (path, found.status, found.body == body) == (path, 200, True)
+
+
+@contextlib.asynccontextmanager
+async def running(cluster: Cluster) -> AsyncIterator[Cluster]:
+    try:
+        await cluster.start()
+        await cluster.steady()
+        assert (await cluster.ask("n1", "PUT", "/v1/buckets/b")).status == 201
+        yield cluster
+        assert cluster.tracebacks() == ""
+    finally:
+        await cluster.close()
+
+
+def children(host: Process) -> dict[int, int]:
+    """Return the ids of the processes of a host, by their numbers."""
+    found = {}
+    for pid in Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text().split():
+        with contextlib.suppress(OSError, ValueError, IndexError):  # It has just begun or ended.
+            found[int(Path(f"/proc/{pid}/cmdline").read_text().split("\0")[-2])] = int(pid)
+    return found
+
+
+async def logs(host: Process, text: str, times: int = 1, seconds: float = 30.0) -> None:
+    async def look() -> bool:
+        return host.log_text().count(text) >= times
+
+    await until(look, f"{host.name} logs {text!r}", seconds)
+
+
+async def start_with(cluster: Cluster, processes: int) -> None:
+    """Stop n1 in order, and start it with another number of processes."""
+    host = cluster["n1"]
+    host.send(signal.SIGTERM)
+    await host.ended()
+    host.conf.write_text(
+        re.sub(r"processes: \d+", f"processes: {processes}", host.conf.read_text())
+    )
+    host.start()
+    await cluster.ready("n1")
+
+
+@pytest_twisted.ensureDeferred
+async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_killed(
+    tmp_path: Path,
+) -> None:
+    """Requests for its files wait until it is back. A killed supervisor leaves no process."""
+    async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:
+        host, load = cluster["n1"], Writers(cluster, ["n1"])
+        load.start()
+        await load.more(40)
+        page = (await cluster.ask("n1", "GET", "/metrics")).body.decode()
+        assert re.findall(r'^dynamo_objects{process="(.)"} [1-9]', page, re.M) == ["1", "2"]
+        assert load.faults == []
+        load.sound.clear()
+        os.kill(children(host)[2], signal.SIGKILL)
+        await logs(host, "Process 2 has ended by signal 9")
+        await load.more(40)
+        await load.stop()
+        host.kill()
+        host.start()  # It would be refused if a process still had a port or a directory.
+        await logs(host, "n1 runs 2 processes", times=2)
+        await cluster.ready("n1")
+        await load.check("n1")
+        assert host.log_text().count("serves clients on") == 2
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_host_that_cannot_start_says_why_once(tmp_path: Path) -> None:
+    """Its further processes have not touched the data directory of another node."""
+    async with running(Cluster(tmp_path, ["n1"], seeds=[])) as cluster:
+        settings = {"node": {"processes": 2, "data_dir": str(cluster["n1"].data_dir)}}
+        other = Process("other", tmp_path, settings)
+        other.configure([])
+        other.start()
+        assert await other.ended() == 1
+        (why,) = [line for line in other.log_text().splitlines() if " info " not in line]
+        assert "other cannot start" in why
+        assert not (cluster["n1"].data_dir / "process-2").exists()
+
+
+@pytest.mark.long
+@pytest_twisted.ensureDeferred
+async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> None:
+    """A shrinking that is interrupted goes on at the next start. Then it needs no supervisor."""
+    async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 1}}, seeds=[])) as cluster:
+        host, load = cluster["n1"], Writers(cluster, ["n1"])
+        load.start()
+        await load.more(200)
+        await load.stop()
+        with socket.socket() as stranger:
+            with contextlib.suppress(OSError):
+                stranger.bind(("127.0.0.1", host.cluster + 10))
+            await start_with(cluster, 3)
+            await logs(host, f"Port {host.cluster + 10} is in use")
+
+        async def has_grown() -> bool:
+            return len((await cluster.members("n1"))["n1"].get("processes", ())) == 3
+
+        for round_ in (1, 2):
+            await until(has_grown, "n1 has three members")
+            await cluster.steady()
+            await load.check("n1")
+            await start_with(cluster, 1)
+            host.kill()
+            host.start()
+
+            async def has_shrunk() -> bool:
+                return not list(host.data_dir.glob("process-*"))
+
+            await until(has_shrunk, "the further directories are gone", 60)
+            await load.check("n1")
+            await start_with(cluster, 3 if round_ == 1 else 1)
+        assert children(host) == {}
+        await load.check("n1")
+
+
+@pytest.mark.long
+@pytest_twisted.ensureDeferred
+async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_path: Path) -> None:
+    """The processes of a host that leaves the cluster end with it."""
+    settings = {"node": {"processes": 2}, "cluster": {"secret": os.urandom(32).hex()}}
+    async with running(Cluster(tmp_path, settings=settings)) as cluster:
+        host, load = cluster["n3"], Writers(cluster, ["n1", "n2"])
+        load.start()
+        await load.more(60)
+        frozen = children(host)[2]
+        os.kill(frozen, signal.SIGSTOP)
+        await load.more(30)
+        os.kill(frozen, signal.SIGCONT)
+        os.kill(children(host)[1], signal.SIGKILL)
+        await load.more(100)
+        host.kill()
+        await load.more(100)
+        host.start()
+        await cluster.together()
+        await load.check("n3")
+        left = await cluster.ask("n3", "POST", "/v1/cluster/leave", b'{"force": true}', JSON)
+        assert left.status in (200, 202), left
+        assert await host.ended(60) == 0
+        await load.check("n1")
