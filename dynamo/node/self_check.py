@@ -8,7 +8,7 @@ the next check, but run one at once.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from math import inf
 from typing import Any
 
@@ -93,6 +93,9 @@ class SelfCheck:
 
     of_host: HostProblems = attrs.field(init=False)
     """The problems of all processes of this host."""
+
+    on_look: Callable[[Problem | None], None] = attrs.field(default=lambda why: None, kw_only=True)
+    """Called after each regular check with what `why_not_ready` would return."""
 
     _since: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
     """Times when each problem was first seen, by the wall clock and by the monotonic clock."""
@@ -238,6 +241,7 @@ class SelfCheck:
             elif key not in found:
                 self.tell(problem_ended(problem, me, self.clock.seconds() - since))
         self._told = told
+        self.on_look(next((problem for problem in problems.values() if problem.stops), None))
 
     def _adopt_pauses(self) -> None:
         if self.view.joined and not self._has_adopted_pauses:
