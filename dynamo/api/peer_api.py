@@ -36,6 +36,7 @@ from dynamo.interfaces import SpokenVersions
 from dynamo.replica.local import LocalReplica, fit_replies
 from dynamo.wire import node_info, peer_messages
 from dynamo.wire.error_codec import encode_error
+from dynamo.wire.feed_messages import FeedLook
 from dynamo.wire.first_release import Coordinate
 from dynamo.wire.gossip_codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.wire.node_info import NodeInfo
@@ -54,6 +55,7 @@ BY_RING = (
     peer_messages.Scan,
     peer_messages.StampRead,
     Prepare,
+    FeedLook,
 )
 """Requests whose result depends on who owns a key. Both nodes must use compatible layouts."""
 FOREGROUND: frozenset[type] = frozenset(

@@ -29,10 +29,12 @@ from twisted.internet.task import deferLater
 
 from dynamo.background.outcomes import all_results
 from dynamo.core.commit_watermarks import MessageOrigin
+from dynamo.core.feed.copies import last_stamp
+from dynamo.core.feed.entries import file_of
 from dynamo.core.repair.merkle import fingerprint
 from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
-from dynamo.core.versions.record import RETRIED_MS
+from dynamo.core.versions.record import RETRIED_MS, Record
 from dynamo.errors import Corrupt, DynamoError, NotReady, PeerBroke
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
@@ -77,6 +79,9 @@ class TombstoneCollector:
     rng: Random
     wall_clock: Callable[[], float]
     """Return seconds since the epoch."""
+
+    kept_ms: Callable[[bytes], int] = lambda bucket_id: 0
+    """Return for how long the tombstones of a bucket stay for the readers of its feed."""
 
     waits_for: str = ""
     """The reason why tombstones cannot be deleted at the moment, or ""."""
@@ -138,29 +143,54 @@ class TombstoneCollector:
         """Return the next tombstones of keys whose first owner is this node."""
         ring, view, found = self.view.ring, self.records.engine.view(), []
         after, self._after = self._after, b""
-        remembered = self._remembered()
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
             if bucket_id in self.buckets.by_id:
                 partition = ring.partition(bucket_id, key)
                 owners = ring.owners(partition, self.copies_of(bucket_id))
                 if owners[:1] == (self.view.name,):
-                    found += _grave(view, where, bucket_id, key, remembered)
+                    found += self._grave(view, where, bucket_id, key)
             if len(found) >= BATCH or seen >= ROWS:
                 self._after = where
                 break
         return found
 
-    def _remembered(self) -> int:
-        """Return the stamp from which on a client may still repeat a write."""
-        return (int(self.wall_clock() * 1000) - RETRIED_MS) << LOGICAL_BITS
+    def _grave(
+        self, view: View, where: bytes, bucket_id: bytes, key: bytes
+    ) -> list[PurgeCandidate]:
+        """Return the key with its fingerprint, as a list of one, or an empty list.
+
+        The list is empty if the record has nothing to purge any more, or if it is still needed.
+        """
+        try:
+            record = load_owned(view, bucket_id, key)
+        except Corrupt as error:
+            log.error("A tombstone is corrupt and stays until it is repaired: {why}", why=error)
+            return []
+        if not record.is_purgeable() or (
+            record.is_tombstone() and self._is_needed(bucket_id, key, record)
+        ):
+            return []
+        return [(bucket_id, key, fingerprint(where, record))]
+
+    def _is_needed(self, bucket_id: bytes, key: bytes, tombstone: Record) -> bool:
+        """Return True if a tombstone is too young to go.
+
+        A client may still repeat a write that it remembers, which would bring the file back. And a
+        reader of the feed may have to learn of the delete from a member that is new.
+        """
+        now_ms, kept_ms = int(self.wall_clock() * 1000), self.kept_ms(bucket_id)
+        if tombstone.newest_repeatable() > (now_ms - RETRIED_MS) << LOGICAL_BITS:
+            return True
+        is_young = last_stamp(tombstone) > (now_ms - kept_ms) << LOGICAL_BITS
+        return bool(kept_ms and is_young and file_of(key))
 
     def _settled(self, batch: list[PurgeCandidate]) -> list[PurgeCandidate]:
         """Return the tombstones that a first round has settled. They go in a second one."""
-        view, remembered = self.records.engine.view(), self._remembered()
+        view = self.records.engine.view()
         return [
             grave
             for bucket_id, key, mark in batch
-            for grave in _grave(view, index_row(bucket_id, key), bucket_id, key, remembered)
+            for grave in self._grave(view, index_row(bucket_id, key), bucket_id, key)
             if grave[2] != mark
         ]
 
@@ -246,26 +276,6 @@ class TombstoneCollector:
             self.waits_for = why
             if why:
                 log.debug("Tombstones of deleted files are kept for now: {why}", why=why)
-
-
-def _grave(
-    view: View, where: bytes, bucket_id: bytes, key: bytes, remembered: int
-) -> list[PurgeCandidate]:
-    """Return the key with its fingerprint, as a list of one, or an empty list.
-
-    The list is empty if the record has nothing to purge any more. It is also empty while the
-    tombstone remembers a write that its client may send again, which is one with a stamp above
-    `remembered`. Without the tombstone that write would bring the file back.
-    """
-    try:
-        record = load_owned(view, bucket_id, key)
-    except Corrupt as error:
-        log.error("A tombstone is corrupt and stays until it is repaired: {why}", why=error)
-        return []
-    remembers = record.newest_repeatable() > remembered
-    if not record.is_purgeable() or (record.is_tombstone() and remembers):
-        return []
-    return [(bucket_id, key, fingerprint(where, record))]
 
 
 def _agreed(batch: list[PurgeCandidate], answers: list[tuple[bool, ...]]) -> list[PurgeCandidate]:

@@ -48,6 +48,10 @@ class AgreedClock:
             self._compare(now)
         return now + self._offset
 
+    def peek_ms(self) -> int:
+        """Return the time by the last comparison, in milliseconds. Any thread may call this."""
+        return int((self.clock.seconds() + self._offset) * 1000)
+
     def _compare(self, now: float) -> None:
         self._next_look, self._revision = now + LOOK_S, self.peers.revision
         own, known = self.wall_clock(), self.peers.by_name.values()

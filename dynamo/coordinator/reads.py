@@ -24,8 +24,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.asking.timeout_queue import TimeoutQueue
+from dynamo.coordinator.missing_contents import fetch_contents
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.requests import QuorumOptions
 from dynamo.core.quorum import NOBODY, ReadTally, Verdict
@@ -93,7 +94,16 @@ class ReadCoordinator:
         found = read.result()
         for version in found.record.versions if full else ():
             if version.stripped:
-                record = await self._fill(bucket_id, key, found.record, read, terms)
+                record = await fetch_contents(
+                    self.view,
+                    self.lateness,
+                    (bucket_id, key),
+                    found.record,
+                    found.records,
+                    terms,
+                    others=read.without_answer(),
+                    wanted=Record.siblings,
+                )
                 are_equal = found.are_equal and record.has_same_versions(found.record)
                 return msgspec.structs.replace(found, record=record, are_equal=are_equal)
         return found
@@ -135,32 +145,6 @@ class ReadCoordinator:
             return None
         # If a record was lost, its context is too. The node that gives the dot knows that.
         return read.result().record.context or None
-
-    async def _fill(
-        self, bucket_id: bytes, key: bytes, record: Record, read: QuorumRead, terms: QuorumOptions
-    ) -> Record:
-        """Fetch the bytes that the visible versions of a record still lack.
-
-        If a version was replaced since the nodes sent it, the newer one takes its place.
-        """
-
-        def ask(name: str) -> Deferred[PeerReply]:
-            return self.view.replica(name).call(peer_messages.Read(bucket_id, key, True))
-
-        names, known = read.chunk_holders(), read.tally.records
-        until = self.clock.seconds() + terms.timeout
-        while lacking := {v.id for v in record.siblings() if v.stripped}:
-            names = [n for n in names if n not in known or _has_any(known[n], lacking)]
-            inquiry = Inquiry(ask, names, 1, self.lateness)
-            await inquiry.start(until - self.clock.seconds())
-            if not inquiry.answers:
-                why = str(inquiry.error or "no replica could send the file's bytes")
-                raise QuorumNotMet("read", 0, 1, why)
-            for name, reply in inquiry.answers.items():
-                assert isinstance(reply, peer_messages.ReadReply)
-                names.remove(name)
-                record = record.merge(reply.record, latest=terms.keeps_latest)
-        return record.newest() if terms.keeps_latest else record
 
 
 class QuorumRead(Poll[str, PeerReply]):
@@ -248,10 +232,9 @@ class QuorumRead(Poll[str, PeerReply]):
             are_equal = are_equal and (known is record or known.has_same_versions(record))
         return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
 
-    def chunk_holders(self) -> list[str]:
-        """Return the nodes that may have the bytes of a version, those that answered first."""
-        known = list(self.tally.records)
-        return known + [name for name in self._all if name not in self.tally.records]
+    def without_answer(self) -> list[str]:
+        """Return the nodes that may have a copy, and have not sent one."""
+        return [name for name in self._all if name not in self.tally.records]
 
     def _ask_aside(self, awaiting: tuple[str, ...]) -> None:
         """Ask nodes outside the preference list that keep hints for a replica.
@@ -404,7 +387,3 @@ def _not_loaded(failure: Failure) -> None:
         "time-out",
         failure=failure,
     )
-
-
-def _has_any(record: Record, ids: set[str]) -> bool:
-    return any(version.id in ids for version in record.versions)

@@ -92,6 +92,8 @@ class WriteCoordinator:
     lost or missed (`dynamo.replica.read_dependencies`)."""
     doubtful_buckets: Container[bytes] = ()
     """The ids of the buckets that an earlier deletion may still end."""
+    is_listened: Callable[[bytes], bool] = lambda bucket_id: False
+    """A function that returns True for the id of a bucket whose feed somebody reads."""
     retries: ClientRetries = attrs.field(init=False)
     _lateness: TimeoutQueue = attrs.field(init=False)
     _stamps: StampInquiries = attrs.field(init=False)
@@ -129,6 +131,8 @@ class WriteCoordinator:
                 # The others may have deleted the bucket and made it again, or an earlier deletion
                 # may arrive late.
                 order = self._mark_isolated(order)
+            elif order.draft is None and self.is_listened(order.bucket_id):
+                order = self._with_time(order)  # The tombstone has to stay for the readers.
             if order.attempt is not None and not order.attempt.first:
                 answer = await self.retries.earlier_answer(order, preference, since)
                 if answer is not None:
@@ -150,9 +154,12 @@ class WriteCoordinator:
         """Return the order so that its record shows that, and when, its bucket was in doubt."""
         if order.draft is not None:
             return replace(order, draft=isolated_writes.mark(order.draft))
+        return self._with_time(order)
+
+    def _with_time(self, order: WriteOrder) -> WriteOrder:
+        """Return a delete with an id, because a record remembers only the time of such a one."""
         if order.attempt is not None:
             return order
-        # A deleted file has no notes, but its record remembers the time of a delete with an id.
         stamp = self.hybrid.tick(self.wall_ms())
         write = isolated_writes.make_write_id(self.replication.view.name, stamp)
         return replace(order, attempt=Attempt(write, first=True))

@@ -32,6 +32,7 @@ from dynamo.coordinator.versioning.file_expiry import FileExpiry
 from dynamo.core.layout.data_requirements import TransferReport
 from dynamo.core.repair.progress import RecoveryProgress
 from dynamo.core.versions.actors import random_epoch
+from dynamo.feed.trimming import LogTrimming
 from dynamo.interfaces import Liveness
 from dynamo.node.parts import NodeParts
 from dynamo.replica.batch_queue import BatchQueue
@@ -58,6 +59,9 @@ REAP_S = 2.0
 
 PROPOSALS_S = 10.0
 """Seconds between two looks for proposals of conditional writes that nobody has completed."""
+
+TRIM_S = 60.0
+"""Longest time in seconds between two looks for entries of logs that are too old."""
 
 LOCAL = frozenset(("census", "sweep", "packing", "retention"))
 """The tasks that only need this node's own disk."""
@@ -104,9 +108,8 @@ class BackgroundTasks:
             tell=parts.tell,
         )
         dice = random.Random(rng.randbytes(16))
-        self.tombstone_collector = TombstoneCollector(
-            view, records, buckets, merkle_index.copies_of, reactor, dice, parts.agreed_clock
-        )
+        self.tombstone_collector = _build_collector(parts, dice)
+        self.trimming = LogTrimming(records, buckets, parts.keep_ms, parts.wall_ms)
         self.old_proposals = OldProposals(
             parts.acceptor,
             coordinator.close_proposal,
@@ -219,6 +222,8 @@ class BackgroundTasks:
             ("lifecycle", self._lifecycle, expire_s),
         ):
             yield Task(name, work.step, idle_s=idle_s, busy_s=0.01, progress=work.progress)
+        trim_s = min(TRIM_S, self.trimming.keep_ms / 4000)
+        yield Task("feeds", self.trimming.step, idle_s=trim_s, busy_s=0.01)
         yield Task("proposals", self.old_proposals.step, idle_s=PROPOSALS_S, busy_s=0.01)
 
     def moving(self) -> TransferReport:
@@ -255,6 +260,19 @@ def _disk_tasks(records: RecordStore) -> tuple[Task, ...]:
         Task("sweep", ChunkSweep(records).step, idle_s=SWEEP_S, busy_s=0.01),
         Task("packing", Packing(records).step, idle_s=PACK_S, busy_s=0.01),
         Task("retention", IndexRetention(records).step, idle_s=1.0),
+    )
+
+
+def _build_collector(parts: NodeParts, dice: random.Random) -> TombstoneCollector:
+    return TombstoneCollector(
+        parts.view,
+        parts.records,
+        parts.buckets,
+        parts.merkle_index.copies_of,
+        parts.reactor,
+        dice,
+        parts.agreed_clock,
+        lambda bucket_id: parts.keep_ms if parts.is_listened(bucket_id) else 0,
     )
 
 

@@ -75,6 +75,7 @@ from dynamo.node.upkeep import build_upkeep
 from dynamo.node.wiring import (
     build_apis,
     build_audit,
+    build_changes,
     build_coordinator,
     build_feed,
     build_gate,
@@ -222,6 +223,7 @@ class Node(Service):
         """Take no new clients, and wait for the requests in progress. A stop begins with this."""
         # A stream of events would last for the whole grace.
         self._feed.stop()
+        self.changes.waiters.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)
 
     async def _stop(self) -> None:
@@ -293,6 +295,7 @@ class Node(Service):
             deleted_buckets=self.buckets.gone,
             request_repair=self._record_corrupt,
             count_corruption=self.metrics.corruption_found,
+            now_ms=lambda: self._agreed_clock.peek_ms(),
         )
         self.records.seen.load(self.engine.view())
         self.records.resume()
@@ -486,6 +489,7 @@ class Node(Service):
     def _build_coordinator(self) -> None:
         rng = random.Random(self._rng.randbytes(16))
         self.coordinator = build_coordinator(self._parts, rng, self.hybrid, self._sharing.clients)
+        self.changes = build_changes(self._parts, self.coordinator)
 
     def _build_background(self) -> None:
         rng = random.Random(self._rng.randbytes(16))
@@ -546,6 +550,7 @@ class Node(Service):
             self_check=self.self_check,
             journal=self.journal,
             feed=self._feed,
+            changes=self.changes,
         )
         if self.config.listen.s3 is not None:
             rng = random.Random(self._rng.randbytes(16))

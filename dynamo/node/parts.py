@@ -14,6 +14,7 @@ from dynamo.coordinator.requests import Defaults
 from dynamo.core.admission import AdmissionControl
 from dynamo.core.barriers import GracePeriods
 from dynamo.core.events.happenings import Tell
+from dynamo.core.feed.listening import is_listened
 from dynamo.core.repair.progress import RecoveryProgress
 from dynamo.interfaces import RingChangeControl
 from dynamo.node.upkeep import Upkeep
@@ -83,3 +84,13 @@ class NodeParts:
     def wall_ms(self) -> int:
         """Return the agreed time in milliseconds since the epoch."""
         return int(self.agreed_clock() * 1000)
+
+    @property
+    def keep_ms(self) -> int:
+        """The time for which the reader of a feed may stay away."""
+        return round(self.config.events.keep_seconds * 1000)
+
+    def is_listened(self, bucket_id: bytes) -> bool:
+        """Return True if a reader may still ask for the changes of a bucket."""
+        bucket = self.buckets.by_id.get(bucket_id)
+        return bucket is not None and is_listened(bucket.properties, self.wall_ms())

@@ -17,6 +17,7 @@ from dynamo.api.access.credentials import Credentials
 from dynamo.api.access.gate import Gate, find_file
 from dynamo.api.access.keys_api import KeysApi
 from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
+from dynamo.api.buckets.changes_api import ChangesApi
 from dynamo.api.buckets.restore_api import RestoreApi
 from dynamo.api.buckets.settings_api import SettingsApi
 from dynamo.api.buckets.versions_api import VersionsApi
@@ -56,6 +57,9 @@ from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.access.bucket_limits import BucketLimits
 from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.hybrid_clock import HybridClock
+from dynamo.feed.reading import FeedReader
+from dynamo.feed.responder import FeedResponder
+from dynamo.feed.waiting import Waiters
 from dynamo.interfaces import RingChangeControl
 from dynamo.log import LogFile
 from dynamo.node.greeting import warnings
@@ -65,6 +69,7 @@ from dynamo.node.self_check import SelfCheck
 from dynamo.replica.chunk_keeper import ChunkKeeper
 from dynamo.replica.local import LocalReplica
 from dynamo.storage.disk.worker_threads import Run
+from dynamo.wire.feed_messages import FeedWake
 from dynamo.wire.peer_messages import Reserve
 
 
@@ -91,6 +96,7 @@ def build_coordinator(
         reserver=parts.reserver,
         owners_with_missed_writes=parts.read_dependencies.owners_with_missed_writes,
         doubtful_buckets=parts.buckets.doubtful,
+        is_listened=parts.is_listened,
         **timing,
     )
     buckets = BucketCoordinator(
@@ -118,6 +124,15 @@ def build_coordinator(
         tokens=tokens_of_cluster(parts.config.cluster.listed_secrets, view),
         encryption=_encryption(parts, buckets),
     )
+
+
+def build_changes(parts: NodeParts, coordinator: Coordinator) -> FeedReader:
+    """Return the reader of feeds, and let the readers on all members ask this one."""
+    awaited, hybrid = parts.read_dependencies.members_awaited, coordinator.writer.hybrid
+    responder = FeedResponder(parts.view, parts.records, awaited, hybrid, parts.wall_ms)
+    waiters = Waiters(parts.reactor)
+    parts.local.handlers.update(responder.handlers() | {FeedWake: waiters.wake})
+    return FeedReader(coordinator, parts.keep_ms, waiters)
 
 
 def _bucket_limits(config: Config) -> BucketLimits:
@@ -244,6 +259,7 @@ def build_apis(
     self_check: SelfCheck,
     journal: Journal,
     feed: EventFeed,
+    changes: FeedReader,
 ) -> tuple[Klein, ...]:
     """Return the web applications of the API port.
 
@@ -272,6 +288,7 @@ def build_apis(
         FormsApi(coordinator, partial(status, view)).app,
         ObjectsApi(coordinator).app,
         VersionsApi(coordinator).app,
+        ChangesApi(changes).app,
         RestoreApi(coordinator, agreed_clock).app,
         SettingsApi(coordinator).app,
         operating.app,

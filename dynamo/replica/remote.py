@@ -19,7 +19,14 @@ from dynamo.interfaces import SpokenVersions
 from dynamo.replica.batch_queue import BatchQueue
 from dynamo.replica.older_peers import SINCE, call_older
 from dynamo.replica.peer_link import PeerLink
-from dynamo.wire import control_messages, first_release, node_info, peer_messages, proposal_messages
+from dynamo.wire import (
+    control_messages,
+    feed_messages,
+    first_release,
+    node_info,
+    peer_messages,
+    proposal_messages,
+)
 from dynamo.wire.host_messages import HostQuestion
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
@@ -56,6 +63,9 @@ QUEUES: dict[type[PeerRequest], str] = {
     proposal_messages.Prepare: "promise",
     proposal_messages.Accept: "write",
     proposal_messages.TakeOver: "agree",
+    feed_messages.FeedRead: "feed",
+    feed_messages.FeedLook: "feed",
+    feed_messages.FeedWake: "feed",
     HostQuestion: "pass",
 }
 """The queue that each kind of request waits in."""
@@ -68,6 +78,7 @@ IN_FLIGHT = {
     "reap": 1,
     "agree": 4,
     "promise": 2,
+    "feed": 2,
     "write": 1,
     "pass": 4,
     "forward": 4,

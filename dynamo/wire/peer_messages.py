@@ -44,6 +44,14 @@ from dynamo.wire.control_messages import StampAnswer as StampAnswer
 from dynamo.wire.control_messages import StampQuestion as StampQuestion
 from dynamo.wire.control_messages import StampRead as StampRead
 from dynamo.wire.control_messages import StampReply as StampReply
+from dynamo.wire.feed_messages import (
+    FeedLook,
+    FeedLookReply,
+    FeedRead,
+    FeedReadReply,
+    FeedWake,
+    FeedWakeReply,
+)
 from dynamo.wire.first_release import BucketMake, Coordinate, CoordinateReply
 from dynamo.wire.host_messages import HostAnswer, HostQuestion
 from dynamo.wire.proposal_messages import (
@@ -411,6 +419,9 @@ AnyOp = (
     | Prepare
     | Accept
     | TakeOver
+    | FeedRead
+    | FeedLook
+    | FeedWake
     | HostQuestion
 )
 AnyReply = (
@@ -435,6 +446,9 @@ AnyReply = (
     | Accepted
     | Outbid
     | ProposalsReply
+    | FeedReadReply
+    | FeedLookReply
+    | FeedWakeReply
     | HostAnswer
     | ErrorReply
 )

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import force_setattr, replace
 
 from dynamo.core.commit_watermarks import MessageOrigin
+from dynamo.core.feed.entries import LogRow
 from dynamo.core.layout.layout import Layout
 from dynamo.core.layout.paxos import AcceptorState
 from dynamo.core.swim.member import MemberRecord
@@ -241,6 +242,7 @@ CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")
 PROPOSAL: RowCodec[Proposal] = RowCodec(Proposal, "proposals")
+FEED_ROW: RowCodec[LogRow] = RowCodec(LogRow, "feeds")
 STATE: RowCodec[Bucket] = RowCodec(Bucket, "buckets")
 SIGHTING: RowCodec[MessageOrigin] = RowCodec(MessageOrigin, "meta")
 BUCKET: Codec[Bucket] = Codec(Bucket)

@@ -141,6 +141,7 @@ class ScriptedLayouts:
 class NoGossip:
     """The gossip of a node that has none, and the table of members that it would fill."""
 
+    name: str = ""
     by_name: dict[str, Any] = attrs.field(factory=dict)
     revision: int = 0
 

@@ -55,6 +55,7 @@ NEEDS: dict[tuple[str, str], Need] = {
     ("PUT", "/v1/buckets/<bucket>/objects/<rest:key>"): "write",
     ("DELETE", "/v1/buckets/<bucket>/objects/<rest:key>"): "DeleteObject",
     ("GET", "/v1/buckets/<bucket>/versions/<rest:key>"): "ListBucketVersions",
+    ("GET", "/v1/buckets/<bucket>/changes"): "list",
     ("GET", "/v1/buckets/<bucket>/deleted"): "ListBucketVersions",
     ("POST", "/v1/buckets/<bucket>/restore"): "any key",  # The body names the files.
     ("GET", "/v1/buckets/<bucket>/settings"): "GetLifecycleConfiguration",

@@ -13,9 +13,10 @@ from collections.abc import Callable, Container, Mapping, Sequence
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.conditional.majority import MajorityInquiry
+from dynamo.coordinator.missing_contents import fetch_contents
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.replication import ReplicationContext
 from dynamo.coordinator.requests import QuorumOptions
@@ -23,7 +24,6 @@ from dynamo.coordinator.uploads import INLINE_MAX
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import Record
-from dynamo.errors import QuorumNotMet
 from dynamo.replica.delivery import deliver_record
 from dynamo.wire.peer_messages import Merge, PeerReply, Read, ReadReply
 
@@ -59,13 +59,15 @@ class WriteBack:
             return ()  # No owner has anything older.
         view, until = self.replication.view, self.pace.clock.seconds() + terms.timeout
         owners = self._owners(place, record, terms)
-        having = [name for name, copy in copies.items() if _has_all(copy, record)]
+        latest = terms.keeps_latest
+        having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
         if owners.majorities.is_met(set(having)):
             return ()
-        having += await self._find_copies(place, record, owners, copies, having)
+        having += await self._find_copies(place, record, owners, copies, having, latest)
         if owners.majorities.is_met(set(having)):
             return ()
-        merge = Merge(*place, await self._with_content(place, record, copies, terms), True)
+        whole = await fetch_contents(view, self.pace, place, record, copies, terms)
+        merge = Merge(*place, whole, latest)
 
         def send(name: str) -> Deferred[object]:
             return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
@@ -91,6 +93,7 @@ class WriteBack:
         owners: PreferenceList,
         asked: Container[str],
         having: Sequence[str],
+        latest: bool,
     ) -> list[str]:
         """Return owners that were not asked yet and have the record. To ask is cheaper than to send
         it, and also works if their disks are full."""
@@ -99,7 +102,9 @@ class WriteBack:
         def found() -> list[str]:
             replies = poll.answers.items()
             return [
-                n for n, r in replies if isinstance(r, ReadReply) and _has_all(r.record, record)
+                n
+                for n, r in replies
+                if isinstance(r, ReadReply) and _has_all(r.record, record, latest)
             ]
 
         for name in owners.all_owners:
@@ -108,29 +113,6 @@ class WriteBack:
         await poll.wait(ASK_NEXT_AFTER_S, lambda: owners.majorities.is_met({*having, *found()}))
         return found()
 
-    async def _with_content(
-        self,
-        place: tuple[bytes, bytes],
-        record: Record,
-        copies: Mapping[str, Record],
-        terms: QuorumOptions,
-    ) -> Record:
-        """Return the record with the content of its version, or a newer record."""
-        lacking = {version.id for version in record.versions if version.stripped}
-        if not lacking:
-            return record
-        view, op = self.replication.view, Read(*place, True)
-        names = [n for n, copy in copies.items() if any(v.id in lacking for v in copy.versions)]
-        inquiry = Inquiry(lambda n: view.replica(n).call(op), names, 1, self.pace)
-        await inquiry.start(terms.timeout)
-        for reply in inquiry.answers.values():
-            assert isinstance(reply, ReadReply)
-            record = record.merge(reply.record, latest=True)
-        if any(version.stripped for version in record.versions):
-            why = str(inquiry.error or "no replica could send the file's bytes")
-            raise QuorumNotMet("read", 0, 1, why)
-        return record
 
-
-def _has_all(copy: Record, record: Record) -> bool:
-    return copy.has_same_versions(record) or copy.covers(record, latest=True)
+def _has_all(copy: Record, record: Record, latest: bool) -> bool:
+    return copy.has_same_versions(record) or copy.covers(record, latest=latest)

@@ -50,7 +50,7 @@ def mark(draft: Version) -> Version:
 
 
 def make_write_id(node: str, stamp: int) -> bytes:
-    """Return an id for a delete that a node makes at `stamp` while it reaches too few members."""
+    """Return an id for a delete that a node makes at `stamp`, and whose time must be known."""
     return hashlib.blake2b(f"{node} {stamp}".encode(), digest_size=RETRY_KEY_BYTES).digest()
 
 

@@ -26,6 +26,7 @@ TABLES = (
     "meta",
     "bodies",
     "proposals",
+    "feeds",
 )
 """All tables:
 
@@ -40,6 +41,7 @@ TABLES = (
 - `meta`: single values about the node itself
 - `bodies`: bodies that are stored apart from their records
 - `proposals`: conditional writes that this node has accepted, until their decision arrives
+- `feeds`: which files have changed, in buckets that somebody listens to
 """
 
 

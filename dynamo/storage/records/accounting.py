@@ -72,6 +72,9 @@ class BucketSize(NamedTuple):
 NO_FILES = BucketSize()
 
 
+RecordChange = tuple[bytes, bytes, Record | None, Record]
+"""Bucket id, key, and an owned record before and after a change. A corrupt one is None."""
+
 ChunkLists = Sequence[Sequence[bytes]]
 """The chunks of some versions, one list for each version."""
 
@@ -102,6 +105,9 @@ class CommitEffects:
 
     moved: list[Any] = attrs.field(factory=list)
     """Changes of owned keys, as `dynamo.storage.records.key_index.Moved`."""
+
+    changed: list[RecordChange] = attrs.field(factory=list)
+    """The same changes, for `dynamo.storage.records.feed_logs`."""
 
     crowded: list[tuple[bytes, bytes, int]] = attrs.field(factory=list)
     """Bucket id, key and number of versions of each owned record that has many of them, or had

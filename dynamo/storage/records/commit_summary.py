@@ -1,6 +1,7 @@
 """The last job of each commit, which stores what all its jobs together have changed.
 
 - The keys that changed become one row of table `changes` (`dynamo.storage.records.key_index`).
+- So do they in the log of each bucket that has one (`dynamo.storage.records.feed_logs`).
 - The sizes of buckets, the totals and the numbers of hints are updated once.
 - Commit numbers of other members are stored (`dynamo.core.commit_watermarks`). A member whose disk
   was restored from a backup learns from them that it has lost commits.
@@ -12,14 +13,15 @@ message's data. So it can still be reported after all nodes that saw it have res
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 
 from dynamo.core.commit_watermarks import CommitWatermarks, MessageOrigin
 from dynamo.errors import Corrupt
 from dynamo.log import make_logger
 from dynamo.storage.disk.engine import Transaction, View
 from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.records import accounting, hints
-from dynamo.storage.records.accounting import BucketSize, CommitEffects
+from dynamo.storage.records import accounting, feed_logs, hints
+from dynamo.storage.records.accounting import BucketSize, CommitEffects, RecordChange
 from dynamo.storage.records.key_index import IndexEntry, KeyIndex
 from dynamo.wire.row_codec import SIGHTING
 
@@ -73,11 +75,15 @@ class CommitSummary:
     transaction of its own. When a new one appears, the sum of the earlier attempt is discarded.
     """
 
-    def __init__(self, key_index: KeyIndex, seen: WatermarkStore) -> None:
+    def __init__(
+        self, key_index: KeyIndex, seen: WatermarkStore, now_ms: Callable[[], int]
+    ) -> None:
+        self._now_ms = now_ms
         self._places = key_index
         self._seen = seen
         self._attempt: Transaction | None = None
         self._changed: list[IndexEntry] = []
+        self._records: list[RecordChange] = []
         self._sizes: dict[bytes, BucketSize] = {}
         self._hinted: Counter[str] = Counter()
 
@@ -85,7 +91,8 @@ class CommitSummary:
         """Add the effects of one job of the running commit."""
         if txn is not self._attempt:
             self._attempt, self._changed, self._sizes = txn, [], {}
-            self._hinted = Counter()
+            self._records, self._hinted = [], Counter()
+        self._records += effects.changed
         for _, entry, _ in effects.moved:
             self._changed.append(entry)
         for bucket_id, change in effects.sizes.items():
@@ -106,3 +113,6 @@ class CommitSummary:
                 hints.store_counts(txn, self._hinted)
             if self._changed:
                 self._places.name_changes(txn, self._changed)
+            if self._records:
+                feed_logs.append_changes(txn, self._records, self._now_ms)
+                self._records = []

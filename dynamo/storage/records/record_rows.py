@@ -248,6 +248,7 @@ def _index(
     `old` is None if the row was corrupt. Its size is not known then, so the sizes stay.
     """
     key_index.update_index(effects, bucket_id, key, old, new)
+    effects.changed.append((bucket_id, key, old, new))
     tombstone_index.note(txn, bucket_id, key, old, new)
     if old is not None:
         accounting.count_change(effects, bucket_id, key, old, new)

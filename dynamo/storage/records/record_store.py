@@ -110,6 +110,12 @@ class RecordStore(RecordReader):
     """The bucket id and key of owned records with many versions, and how many they have. Records
     that did not change since the start are not included."""
 
+    now_ms: Callable[[], int] = lambda: 0
+    """Returns the time for the entries of logs. The committer's thread calls it."""
+
+    awaited: dict[bytes, Callable[[], None]] = attrs.field(factory=dict)
+    """By bucket id, a function that is called once, after the next change of an owned record."""
+
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
     _closing: CommitSummary = attrs.field(init=False)
@@ -118,7 +124,7 @@ class RecordStore(RecordReader):
     """Lets only one file at a time delete some of its chunks between two commits."""
 
     def __attrs_post_init__(self) -> None:
-        self._closing = CommitSummary(self.key_index, self.seen)
+        self._closing = CommitSummary(self.key_index, self.seen, self.now_ms)
         self.committer.last_job = self._closing.close
         self.reference_jobs = ReferenceJobs(
             self.submit,
@@ -371,6 +377,10 @@ class RecordStore(RecordReader):
         result, effects = outcome
         if effects.moved:
             self.merkle_index.apply(self.key_index.apply(effects.moved, self.engine.view))
+        if self.awaited:
+            for bucket_id, _, _, _ in effects.changed:
+                if bucket_id in self.awaited:
+                    self.awaited.pop(bucket_id)()
         if effects.hinted:
             self.hints.apply(effects)
         for bucket_id, key, versions in effects.crowded:

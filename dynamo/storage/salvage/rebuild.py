@@ -44,6 +44,7 @@ from dynamo.storage.records import (
     tombstone_index,
 )
 from dynamo.storage.records.accounting import CommitEffects
+from dynamo.storage.records.feed_logs import FEEDS
 from dynamo.storage.records.key_index import CHANGES, PLACES, IndexEntry
 from dynamo.storage.records.record_rows import HELD
 from dynamo.storage.salvage.inspection import read_catalog, sound_rows
@@ -57,8 +58,8 @@ from dynamo.wire.row_codec import (
     CorruptedRow,
 )
 
-DERIVED = ("refs", tombstone_index.GRAVES)
-"""The tables that are not copied."""
+DERIVED = ("refs", tombstone_index.GRAVES, FEEDS)
+"""The tables that are not copied. The readers of feeds look at all files of a new log."""
 
 BATCH_ROWS = 4000
 """Rows in one commit."""

@@ -21,6 +21,7 @@ FORMATS = {
     2: "table `bodies`",
     3: "packed records",
     4: "table `proposals`, and the rows of conditional writes",
+    5: "logs in table `feeds`",
 }
 """Every format that this release can read, with what it has added."""
 

@@ -1,0 +1,239 @@
+"""One page of a feed: which files to look at, which of them to report, and the next position.
+
+The position keeps one promise. If a member's log is read up to some number, and has no later entry
+for a file, then the reader knows a state of this file that is at least as new as the member's copy.
+So an entry counts as read only when the file was looked at with the copy of its member.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Mapping, Set
+from typing import NamedTuple
+
+import msgspec
+
+from dynamo.core.feed.copies import FileState
+from dynamo.core.feed.entries import NUMBERS_A_MS, LogExcerpt
+from dynamo.core.feed.position import Position, tag_of
+
+
+class MemberNews(msgspec.Struct, frozen=True, array_like=True):
+    """What a member has behind a reader's position."""
+
+    log: LogExcerpt
+
+    stamp: int
+    """A reading of the member's hybrid clock."""
+
+    now_ms: int
+    """The member's time, by which it numbers its entries."""
+
+    files: tuple[bytes, ...] = ()
+    """The next files of a pass, in order."""
+
+    has_more_files: bool = False
+
+
+class Finding(NamedTuple):
+    """The result of a look at a file."""
+
+    state: FileState | None
+    """None if there is nothing to report."""
+
+    heard: Collection[str]
+    """The members whose copies the reader knows with that."""
+
+
+class _Step(NamedTuple):
+    """An entry of a member's log, or a file of the pass."""
+
+    number: int
+    member: str
+    file: bytes
+    is_minor: bool
+
+
+_PASS = ""
+"""Stands for the pass where a member is named."""
+
+
+class Page:
+    """The work on one page. Call `next_files` and `take` in turn until no files are left.
+
+    `news` is what the members that answer have said, and `members` are all.
+    """
+
+    def __init__(
+        self, position: Position, news: Mapping[str, MemberNews], members: Set[str], limit: int
+    ) -> None:
+        self._before, self._news, self._members, self._room = position, news, members, limit
+        self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
+        """The logs that go on at the reader's position."""
+        self._passing = [name for name in self.logs if tag_of(name) in position.passing]
+        self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
+        """For each file, the members that have an entry for it, or name it in the pass."""
+        self._steps = deque(self._entries() + self._files_of_pass())
+        self._taken: list[_Step] = []
+        self._findings: dict[bytes, Finding] = {}
+        self._unread: dict[str, _Step] = {}
+        """The first step of each member, and of the pass, that could not be done."""
+        self._passed = position.passed
+        self.reports: dict[bytes, tuple[FileState, bool]] = {}
+        """The state of each file to report, and True if all its changes are minor."""
+        self.has_moved = False
+
+    def _entries(self) -> list[_Step]:
+        """Return the entries of all logs by their time, so that those of a change are close."""
+        steps = []
+        for name, log in self.logs.items():
+            for number, file, is_minor in log.entries:
+                steps.append(_Step(number, name, file, is_minor))
+                self.holders[file].add(name)
+        return sorted(steps)
+
+    def _files_of_pass(self) -> list[_Step]:
+        """Return the next files, as far as each member of the pass has named its own."""
+        lists = [(name, self._news[name]) for name in self._passing]
+        ends = [news.files[-1] for _, news in lists if news.has_more_files]
+        self._passing_holders: defaultdict[bytes, set[str]] = defaultdict(set)
+        last = min(ends, default=None)
+        for name, news in lists:
+            for file in news.files:
+                if last is None or file <= last:
+                    self._passing_holders[file].add(name)
+                    self.holders[file].add(name)
+        return [_Step(0, _PASS, file, False) for file in sorted(self._passing_holders)]
+
+    @property
+    def strangers(self) -> list[str]:
+        """The members that have answered, and whose files need a pass."""
+        return [name for name in self._news if name not in self.logs]
+
+    @property
+    def youngest_ms(self) -> int | None:
+        """The age of the youngest entry if all logs are at their ends, else None."""
+        if not all(log.is_at_end for log in self.logs.values()):
+            return None
+        ages = [
+            self._news[name].now_ms - log.entries[-1][0] // NUMBERS_A_MS
+            for name, log in self.logs.items()
+            if log.entries
+        ]
+        return min(ages, default=None)
+
+    def next_files(self, count: int) -> list[bytes] | None:
+        """Return up to `count` files to look at, or None if the page is complete."""
+        if not self._steps or not self._room:
+            return None
+        files: dict[bytes, None] = {}
+        count = min(count, self._room)
+        while self._steps:
+            step = self._steps[0]
+            if step.member not in self._unread and step.file not in self._findings:
+                if len(files) == count and step.file not in files:
+                    break
+                files[step.file] = None
+            self._taken.append(self._steps.popleft())
+        return list(files)
+
+    def take(self, findings: Mapping[bytes, Finding]) -> None:
+        """Take what was found of those files. If one is missing, its members wait at it."""
+        self._findings.update(findings)
+        taken, self._taken = self._taken, []
+        for place, step in enumerate(taken):
+            if step.member in self._unread:
+                continue
+            finding = self._findings.get(step.file)
+            if finding is None or not self._is_heard(step, finding):
+                self._unread[step.member] = step
+            elif not self._report(step, finding.state):
+                self._steps.extendleft(reversed(taken[place:]))
+                return
+
+    def _is_heard(self, step: _Step, finding: Finding) -> bool:
+        if step.member != _PASS:
+            return step.member in finding.heard
+        return self._passing_holders[step.file].issubset(finding.heard)
+
+    def _report(self, step: _Step, state: FileState | None) -> bool:
+        """Count a step as done. Return False if the page has no room for its file."""
+        is_first = step.member == _PASS and self._before.is_first_pass
+        if state is not None and not (is_first and state.is_deleted):
+            known = self.reports.get(step.file)
+            if known is None and not self._room:
+                return False
+            if known is None or known[1]:
+                self._room -= known is None
+                self.reports[step.file] = state, step.is_minor
+        if step.member == _PASS:
+            self._passed = step.file
+        self.has_moved = True
+        return True
+
+    def is_read(self, member: str, file: bytes) -> bool:
+        """Return True if the reader had read all that a member's news says of a file."""
+        log = self.logs.get(member)
+        if log is None or not log.is_at_end or member in self.holders[file]:
+            return False
+        return member not in self._passing or file <= self._before.passed
+
+    def is_known(
+        self, state: FileState, witnesses: Set[str], suffice: Callable[[Set[str]], bool]
+    ) -> bool:
+        """Return True if the reader has been told a state, so that it need not be repeated.
+
+        The `witnesses` have exactly this state, and the reader has read all their entries for it.
+        `suffice` tells if members are a majority of the owners.
+
+        One witness proves nothing if it had the state before the reader began. Nor does it if the
+        version has notes, because a minor change may have hidden another one from it.
+        """
+        has_notes = state.version is not None and bool(state.version.notes)
+        if state.stamp > self._before.began and not has_notes:
+            return bool(witnesses)
+        return suffice(witnesses)
+
+    @property
+    def is_held_up(self) -> bool:
+        """True if a member or the pass waits at a file."""
+        return bool(self._unread)
+
+    def finish(self, order: int, now_ms: int) -> tuple[Position, bool]:
+        """Return the position behind the page, and True if more can be read at once."""
+        before, unread = self._before, dict(self._unread)
+        for step in self._steps:
+            unread.setdefault(step.member, step)
+        tags = {tag_of(name) for name in self._members if name not in self._news}
+        # The pass goes on without a member that is silent, which gets one of its own later.
+        read = {tag: n for tag, n in before.read.items() if tag in tags - before.passing}
+        times = [now_ms]
+        for name, log in self.logs.items():
+            read[tag_of(name)] = self._last_before(unread[name]) if name in unread else log.last
+            if name in unread or not log.is_at_end:
+                times.append((unread[name].number if name in unread else log.last) // NUMBERS_A_MS)
+        passing, passed, is_first = self._passing, self._passed, before.is_first_pass
+        if _PASS not in unread and not any(self._news[name].has_more_files for name in passing):
+            passing, passed, is_first = self.strangers, b"", False
+            read.update({tag_of(name): self._news[name].log.last for name in passing})
+        # Until its pass has ended, a member may have a tombstone of any age that is still unread.
+        since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
+        position = Position(
+            before.bucket_id,
+            before.began,
+            since_ms,
+            order,
+            read,
+            frozenset(map(tag_of, passing)),
+            passed,
+            is_first,
+        )
+        more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
+        more += [_PASS] if passing else []
+        return position, any(name not in self._unread for name in more)
+
+    def _last_before(self, step: _Step) -> int:
+        """Return the number up to which the log of a step's member is read."""
+        entries = self.logs[step.member].entries
+        earlier = [number for number, _, _ in entries if number < step.number]
+        return earlier[-1] if earlier else self._before.read[tag_of(step.member)]

@@ -1,0 +1,240 @@
+"""Reads the feed of a bucket for a client, from the logs of all members.
+
+A page takes two rounds. The members first name the files that have changed behind the reader's
+position. Then their owners tell the state of these files (`dynamo.feed.looking`). No node remembers
+anything of a reader. docs/internals/feed.md explains why no change is missed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+from twisted.internet.defer import DeferredSemaphore
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.asking.poll import Poll
+from dynamo.coordinator.coordinator import Coordinator
+from dynamo.core.feed.changes import EVERYTHING, PAGE_MAX, Change, ChangePage
+from dynamo.core.feed.listening import LISTENED, listened_until_ms
+from dynamo.core.feed.page import MemberNews, Page
+from dynamo.core.feed.position import (
+    ORDER_SHIFT,
+    Position,
+    Scope,
+    decode_position,
+    encode_position,
+    tag_of,
+)
+from dynamo.core.phrases import spoken_time
+from dynamo.core.ring.hosts import hosts_of
+from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.file_versions import NULL, versioning_of
+from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.errors import NotOffered, NotReady, PositionExpired
+from dynamo.feed.looking import PATIENCE_S, Looker
+from dynamo.feed.waiting import Waiters
+from dynamo.replica.read_dependencies import is_there
+from dynamo.wire.feed_messages import FeedRead, FeedReadReply
+from dynamo.wire.peer_messages import PeerReply
+from dynamo.wire.protocol import HOSTS_AND_FEEDS
+
+SETTLE_S = 0.1
+"""Seconds that a change gets to reach all its owners before it is looked at. Under load, this also
+makes the pages full."""
+
+LOOKED_MAX = 128
+"""Files that are looked at in one exchange, so that the members serve their clients in between."""
+
+LOOKS_MAX = 16
+"""Such exchanges at the same time, for all readers on this node."""
+
+WORK_S = 5.0
+"""Seconds after which a page ends, and after which a reader gets an empty one if all entries so far
+were repeats."""
+
+ASK_AGAIN_S = 10.0
+"""Seconds after which a reader that waits asks the members, although none has woken it."""
+
+RETRY_S = 1.0
+"""The same while a member or a file could not be read."""
+
+
+@attrs.frozen
+class _Outcome:
+    """The outcome of the two rounds."""
+
+    changes: tuple[Change, ...]
+    position: Position
+    has_more: bool
+    is_complete: bool
+    """False if a member that may be up did not answer, or if a log waits at a file."""
+
+
+@attrs.define(eq=False)
+class FeedReader:
+    """The part of a node that reads feeds. It implements `dynamo.core.feed.changes.Feed`."""
+
+    coordinator: Coordinator
+    keep_ms: int
+    """Time for which a reader may stay away."""
+
+    waiters: Waiters
+    _turns: DeferredSemaphore = attrs.field(
+        factory=lambda: DeferredSemaphore(LOOKS_MAX), init=False
+    )
+
+    @property
+    def _clock(self) -> IReactorTime:
+        return self.coordinator.writer.clock
+
+    async def read(
+        self,
+        bucket: str,
+        after: str | None,
+        *,
+        wait_s: float = 0.0,
+        limit: int = PAGE_MAX,
+        prefix: str = "",
+        with_minor: bool = False,
+    ) -> ChangePage:
+        """Return the next page, as `Feed.read` describes it."""
+        scope, began = Scope(prefix.encode(), with_minor), self._clock.seconds()
+        given = None if after is None or after == EVERYTHING else decode_position(after, scope)
+        found = await self._listen(bucket)
+        position = given or await self._begin(found, scope, with_all=after is not None)
+        outcome = _Outcome((), position, False, True)
+        while after is not None or wait_s:
+            with self.waiters.watch(found.bucket_id) as watch:
+                is_waiting = self._clock.seconds() < began + wait_s
+                outcome = await self._read_page(found, scope, outcome.position, limit, is_waiting)
+                now = self._clock.seconds()
+                if outcome.changes or now >= began + max(wait_s, WORK_S * outcome.has_more):
+                    break
+                if outcome.has_more:
+                    await self._sleep(0)
+                else:
+                    pause_s = ASK_AGAIN_S if outcome.is_complete else RETRY_S
+                    if await watch.wait(min(pause_s, began + wait_s - now)):
+                        await self._sleep(SETTLE_S)
+                    if self.waiters.is_stopped:
+                        break
+            found = await self.coordinator.find_bucket(bucket)
+        text = encode_position(outcome.position, scope)
+        return ChangePage(outcome.changes, text, outcome.has_more, outcome.position.since_ms)
+
+    async def _listen(self, name: str) -> Bucket:
+        """Return a bucket, when its members know that a reader may come back within `keep_ms`."""
+        coordinator = self.coordinator
+        bucket, now_ms = await coordinator.find_bucket(name), coordinator.writer.wall_ms()
+        until_ms = listened_until_ms(bucket.properties)
+        if until_ms >= now_ms + self.keep_ms:
+            return bucket
+        protocol = coordinator.view.protocol
+        if not until_ms and not protocol.all_speak(HOSTS_AND_FEEDS):
+            older = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
+            raise NotOffered(f"A feed needs release 0.3 or later on all nodes. Upgrade {older}.")
+        # With the spare time, the bucket changes about once a day.
+        text = str(now_ms + self.keep_ms + self.keep_ms // 7)
+        return await coordinator.change_documents(name, lambda _: {LISTENED: text})
+
+    async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
+        """Return the position at the present ends of the logs, before or behind all files."""
+        position = Position(bucket.bucket_id, 0, self.coordinator.writer.wall_ms())
+        news = await self._fetch_news(position, scope, 1, is_waiting=False)
+        read = {tag_of(name): each.log.last for name, each in news.items()}
+        return Position(
+            bucket.bucket_id,
+            max(each.stamp for each in news.values()),
+            position.since_ms,
+            read=read,
+            passing=frozenset(read if with_all else ()),
+            is_first_pass=with_all,
+        )
+
+    def _members(self) -> list[str]:
+        """Return the members of both rings."""
+        view = self.coordinator.view
+        rings = [view.ring] if view.second_ring is None else [view.ring, view.second_ring]
+        return sorted({member.name for ring in rings for member in ring.members})
+
+    async def _fetch_news(
+        self, position: Position, scope: Scope, limit: int, *, is_waiting: bool
+    ) -> dict[str, MemberNews]:
+        """Ask all members that may be up. Raises `NotReady` if most nodes do not answer."""
+        view, members = self.coordinator.view, self._members()
+        # Each file is named by a few members, so a large cluster needs fewer names from each.
+        share = min(limit, max(LOOKED_MAX, 4 * limit // len(members)))
+        poll = Poll[str, PeerReply](self._clock)
+        for name in members:
+            if name == view.name or is_there(view, name):
+                tag = tag_of(name)
+                passed = position.passed if tag in position.passing else None
+                waiter = view.name if is_waiting else ""
+                after = position.read.get(tag, 0)
+                op = FeedRead(position.bucket_id, scope, after, share, passed, waiter)
+                poll.ask(name, view.replica(name).call(op))
+        await poll.wait(PATIENCE_S)
+        news = {n: r.news for n, r in sorted(poll.answers.items()) if isinstance(r, FeedReadReply)}
+        if 2 * len(hosts_of(news)) < len(hosts_of(members)):
+            silent = ", ".join(hosts_of(name for name in members if name not in news))
+            raise NotReady(f"A feed needs at least half of the nodes, and {silent} did not answer.")
+        return news
+
+    async def _read_page(
+        self, bucket: Bucket, scope: Scope, position: Position, limit: int, is_waiting: bool
+    ) -> _Outcome:
+        if position.bucket_id != bucket.bucket_id:
+            raise PositionExpired("This position is of another bucket, or of a deleted one.")
+        coordinator, asked_ms = self.coordinator, self.coordinator.writer.wall_ms()
+        news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
+        members = self._members()
+        page = Page(position, news, set(members), limit)
+        is_late = position.since_ms < asked_ms - self.keep_ms
+        if is_late and page.strangers:
+            days = spoken_time(self.keep_ms / 1000)
+            raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
+        if page.youngest_ms is not None and page.youngest_ms < SETTLE_S * 1000:
+            await self._sleep(SETTLE_S - max(page.youngest_ms, 0) / 1000)
+        first = self._take_orders(position, news, limit)
+        stamp = (first + limit) << ORDER_SHIFT
+        looker = Looker(coordinator, bucket, scope, page, set(news), stamp, is_late)
+        until = self._clock.seconds() + WORK_S
+        while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
+            async with self._turns:
+                page.take(await looker.look(files))
+            await self._sleep(0)  # A node that is alone has not waited for anybody.
+        behind, has_more = page.finish(first + limit, asked_ms)
+        if page.is_held_up and not (page.has_moved or has_more):
+            raise NotReady(f"The feed cannot go on now. {looker.why_held or 'A node is silent.'}")
+        is_heard = all(n in news for n in members if is_there(coordinator.view, n))
+        changes = _changes_of(page, bucket, first, asked_ms)
+        return _Outcome(changes, behind, has_more, is_heard and not page.is_held_up)
+
+    def _take_orders(self, position: Position, news: Mapping[str, MemberNews], count: int) -> int:
+        """Return the first of `count` orders above all that any node has given before."""
+        writer = self.coordinator.writer
+        highest = max(position.order << ORDER_SHIFT, *(each.stamp for each in news.values()))
+        first = (writer.hybrid.tick(writer.wall_ms(), after=highest) >> ORDER_SHIFT) + 1
+        writer.hybrid.observe(writer.wall_ms(), (first + count) << ORDER_SHIFT)
+        return first
+
+    async def _sleep(self, seconds: float) -> None:
+        await deferLater(self._clock, seconds)  # type: ignore[arg-type]
+
+
+def _changes_of(page: Page, bucket: Bucket, first_order: int, now_ms: int) -> tuple[Change, ...]:
+    plain_id = NULL if versioning_of(bucket.properties) else ""
+    return tuple(
+        Change(
+            file.decode(),
+            "deleted" if state.is_deleted else "stored",
+            state.version,
+            plain_id if state.version_id == NULL else state.version_id,
+            wall_ms_of(state.stamp) or now_ms,
+            order,
+            is_minor,
+        )
+        for order, (file, (state, is_minor)) in enumerate(page.reports.items(), first_order)
+    )

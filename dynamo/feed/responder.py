@@ -1,0 +1,108 @@
+"""Answers what the readers of feeds ask this member (`dynamo.wire.feed_messages`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.core.feed.changes import PAGE_MAX
+from dynamo.core.feed.copies import FileCopy
+from dynamo.core.feed.entries import LogExcerpt
+from dynamo.core.feed.page import MemberNews
+from dynamo.core.versions.hybrid_clock import HybridClock
+from dynamo.core.versions.size_limits import size_of
+from dynamo.errors import Corrupt, DynamoError, NotReady
+from dynamo.interfaces import ClusterView
+from dynamo.replica.local import SCAN_BYTES, Handler
+from dynamo.storage.records import feed_logs
+from dynamo.storage.records.record_store import RecordStore
+from dynamo.wire.feed_messages import FeedLook, FeedLookReply, FeedRead, FeedReadReply, FeedWake
+from dynamo.wire.peer_messages import PeerReply, PeerRequest
+
+
+@attrs.define(eq=False)
+class FeedResponder:
+    """The handlers of requests about this member's logs, and the members that wait for entries."""
+
+    view: ClusterView
+    records: RecordStore
+    members_awaited: Callable[[bytes, bytes, bool], tuple[str, ...]]
+    """Names the members that may know more of a key (`dynamo.replica.read_dependencies`)."""
+
+    hybrid: HybridClock
+    wall_ms: Callable[[], int]
+    _waiters: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
+    """The members that wait for the next entry, by bucket id."""
+
+    def handlers(self) -> dict[type[PeerRequest], Handler]:
+        """Return the handler of each request, for `dynamo.replica.local.LocalReplica.handlers`."""
+        return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
+
+    async def _read(self, op: FeedRead) -> PeerReply:
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
+        records, limit = self.records, min(max(op.limit, 1), PAGE_MAX)
+        if op.passed is not None and records.preloader.is_needed:
+            await records.load_range(op.bucket_id, max(op.passed, op.scope.prefix), limit)
+        view = records.engine.view()
+        log = feed_logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
+        files: list[bytes] = []
+        if log is None:
+            last = feed_logs.sound_end(view, op.bucket_id)
+            del view
+            log = LogExcerpt(False, last or await self._begin_log(op.bucket_id))
+        elif op.passed is not None:
+            files = feed_logs.next_files(view, op.bucket_id, op.passed, op.scope.prefix, limit)
+        if op.waiter and not log.entries:
+            self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
+            records.awaited[op.bucket_id] = partial(self._wake, op.bucket_id)
+        now_ms = self.wall_ms()
+        stamp = self.hybrid.tick(now_ms)
+        return FeedReadReply(MemberNews(log, stamp, now_ms, tuple(files), len(files) >= limit))
+
+    def _begin_log(self, bucket_id: bytes) -> Deferred[int]:
+        now_ms = self.wall_ms()
+        return self.records.submit(
+            lambda txn, _: feed_logs.begin_log(txn, bucket_id, now_ms), frees_space=True
+        )
+
+    def _wake(self, bucket_id: bytes) -> None:
+        """Tell the members that wait. If that fails, they ask again in a few seconds."""
+        for name in self._waiters.pop(bucket_id, ()):
+            if self.view.is_healthy(name):
+                told = self.view.replica(name).call(FeedWake(bucket_id))
+                told.addErrback(lambda failure: failure.trap(DynamoError))
+
+    def _look(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
+        self.hybrid.observe(self.wall_ms(), op.stamp)
+        wanted = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
+        if not wanted:
+            return FeedLookReply(())
+        return self.records.when_loaded(wanted, partial(self._copies, op))
+
+    def _copies(self, op: FeedLook) -> PeerReply:
+        """Return the copies, and what the log says of them at the very same moment."""
+        view, bucket_id = self.records.engine.view(), op.bucket_id
+        later = feed_logs.read_log(view, bucket_id, op.after, op.scope, feed_logs.SCANNED_MAX)
+        changed = {file for _, file, _ in later.entries} if later and later.is_at_end else None
+        copies: list[FileCopy] = []
+        size = 0
+        for file in op.files[:PAGE_MAX]:
+            try:
+                records = feed_logs.read_file(view, bucket_id, file)
+            except Corrupt:
+                self.records.request_repair(bucket_id, file)
+                copies.append(FileCopy(None))
+                continue
+            is_cut = len(records.versions) >= feed_logs.VERSIONS_MAX
+            counts = not is_cut and not self.members_awaited(bucket_id, file, True)
+            copies.append(FileCopy(records, counts, changed is not None and file not in changed))
+            size += size_of(records.own)
+            for _, record in records.versions:
+                size += size_of(record)
+            if size > SCAN_BYTES:
+                break
+        return FeedLookReply(tuple(copies))

@@ -1,0 +1,225 @@
+"""This member's log of each bucket that somebody listens to (`dynamo.core.feed.entries`).
+
+Table `feeds` has a row for each commit that changed files of the bucket, written in that commit.
+Its key is the bucket id and the number of its last entry. Behind these rows lies the *head*, with
+the number of the last one. A bucket without a head has no log, and its changes cost nothing.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+
+from dynamo.core.feed.copies import VERSIONS, FileRecords, up_to_first_live
+from dynamo.core.feed.entries import NUMBERS_A_MS, Entry, LogExcerpt, LogRow, file_of, weigh_change
+from dynamo.core.feed.position import Scope
+from dynamo.core.versions.file_versions import stamp_of
+from dynamo.core.versions.record import Record
+from dynamo.errors import Corrupt
+from dynamo.storage.disk.engine import Transaction, View
+from dynamo.storage.records import record_rows, row_keys
+from dynamo.storage.records.accounting import RecordChange
+from dynamo.storage.records.record_rows import RECORDS
+from dynamo.storage.state.store_format import raise_format
+from dynamo.wire.row_codec import FEED_ROW
+
+FEEDS = "feeds"
+FORMAT = 5
+"""The format of a store with logs. Earlier releases would change records without an entry."""
+
+SCANNED_MAX = 5000
+"""Entries after which a read of a log ends, however few of them the reader wants."""
+
+VERSIONS_MAX = 100
+"""Records of one file that are read to find its current version."""
+
+DROPPED_MAX = 1000
+"""Rows that one job deletes."""
+
+_HEAD = b"\xff" * 8
+
+
+# Writing, inside a job.
+
+
+def append_changes(
+    txn: Transaction, changes: Iterable[RecordChange], now_ms: Callable[[], int]
+) -> None:
+    """Add the changes of a whole commit to the logs of their buckets."""
+    by_bucket: dict[bytes, list[RecordChange]] = defaultdict(list)
+    for change in changes:
+        by_bucket[change[0]].append(change)
+    for bucket_id, some in by_bucket.items():
+        if txn.get(FEEDS, bucket_id + _HEAD) is None:
+            continue
+        files: list[bytes] = []
+        minor: list[int] = []
+        for _, key, old, new in some:
+            file, weight = file_of(key), weigh_change(old, new)
+            if file and weight != "none":
+                if weight == "minor" or _is_old_version_deleted(txn, bucket_id, key, old, new):
+                    minor.append(len(files))
+                files.append(file)
+        if files:
+            _append(txn, bucket_id, tuple(files), tuple(minor), now_ms())
+
+
+def _is_old_version_deleted(
+    view: View, bucket_id: bytes, key: bytes, old: Record | None, new: Record
+) -> bool:
+    """Return True if a change has deleted a version of a file that has a newer one."""
+    if old is None or new.siblings():
+        return False
+    file, is_companion, name = key.partition(VERSIONS)
+    with suppress(Corrupt):
+        for other, record in _versions(view, bucket_id, file)[-1:]:
+            if record.siblings() and is_companion:
+                return other < name.decode()
+            if record.siblings() and old.siblings():
+                return stamp_of(other) > old.siblings()[0].stamp
+    return False
+
+
+def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
+    """Begin a bucket's log, or go on behind a damaged end. Return the number of its last row."""
+    raise_format(txn, FORMAT)
+    return sound_end(txn, bucket_id) or _append(txn, bucket_id, (), (), now_ms)
+
+
+def _append(
+    txn: Transaction,
+    bucket_id: bytes,
+    files: tuple[bytes, ...],
+    minor: tuple[int, ...],
+    now_ms: int,
+) -> int:
+    previous = _last_number(txn, bucket_id)
+    number = max(previous, now_ms * NUMBERS_A_MS) + max(len(files), 1)
+    row, head = _row(bucket_id, number), bucket_id + _HEAD
+    txn.put(FEEDS, row, FEED_ROW.encode(row, LogRow(previous, files, minor)))
+    txn.put(FEEDS, head, FEED_ROW.encode(head, LogRow(number)))
+    return number
+
+
+def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
+    """Delete rows that `old_rows` or `all_rows` has named."""
+    for row in rows:
+        txn.delete(FEEDS, row)
+
+
+# Reading logs.
+
+
+def logged_buckets(view: View) -> Iterator[bytes]:
+    """Yield the ids of the buckets that have rows."""
+    start: bytes | None = b""
+    while start is not None and (row := next(view.keys(FEEDS, start), None)) is not None:
+        yield row[: row_keys.BASE_BYTES]
+        start = row_keys.after_prefix(row[: row_keys.BASE_BYTES])
+
+
+def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
+    """Return the first rows of a log that are older than a time, but never its last one."""
+    stop = min(max(before_ms, 0) * NUMBERS_A_MS, _last_number(view, bucket_id))
+    rows = view.scan(FEEDS, bucket_id, _row(bucket_id, stop))
+    return [row for row, _ in islice(rows, DROPPED_MAX)]
+
+
+def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
+    """Return the head of a log, without which it has ended, and its first rows."""
+    rows = view.scan(FEEDS, bucket_id, row_keys.after_prefix(bucket_id))
+    return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
+
+
+def sound_end(view: View, bucket_id: bytes) -> int:
+    """Return the number of a log's last row. 0 if there is no log, or if its end is damaged."""
+    last = _last_number(view, bucket_id)
+    with suppress(Corrupt):
+        row = _row(bucket_id, last)
+        FEED_ROW.decode(row, view.get(FEEDS, row) or b"")
+        return last
+    return 0
+
+
+def read_log(
+    view: View, bucket_id: bytes, after: int, scope: Scope, limit: int
+) -> LogExcerpt | None:
+    """Return up to `limit` entries behind the number `after`.
+
+    Return None if entries behind it may be missing. They may be too old, or damaged. The number may
+    also be of a log that was lost with its disk.
+    """
+    end, last = _last_number(view, bucket_id), after
+    if not after or after > end:
+        return None
+    entries: list[Entry] = []
+    scanned = 0
+    for where, data in view.scan(FEEDS, _row(bucket_id, after + 1), _row(bucket_id, end + 1)):
+        try:
+            row, number = FEED_ROW.decode(where, data), int.from_bytes(where[-8:])
+        except Corrupt:
+            return None
+        first = number - len(row.files) + 1
+        if last != row.previous and not first <= last < number:
+            return None
+        for place in range(max(last + 1 - first, 0), len(row.files)):
+            file, is_minor = row.files[place], place in row.minor
+            if file.startswith(scope.prefix) and (scope.with_minor or not is_minor):
+                entries.append((first + place, file, is_minor))
+            scanned += 1
+            if len(entries) >= limit or scanned >= SCANNED_MAX:
+                return LogExcerpt(True, first + place, first + place == end, tuple(entries))
+        last = number
+    return LogExcerpt(True, last, True, tuple(entries)) if last == end else None
+
+
+def _last_number(view: View, bucket_id: bytes) -> int:
+    """Return the number in a log's head, 0 if there is none or if it is corrupt."""
+    head = bucket_id + _HEAD
+    try:
+        return FEED_ROW.decode(head, view.get(FEEDS, head) or b"").previous
+    except Corrupt:
+        return 0
+
+
+def _row(bucket_id: bytes, number: int) -> bytes:
+    return bucket_id + number.to_bytes(8)
+
+
+# Reading the files that logs name. Copies that are held for other nodes have no entries.
+
+
+def read_file(view: View, bucket_id: bytes, file: bytes) -> FileRecords:
+    """Return the owned records that tell the current version of a file. Raises `Corrupt`."""
+    own = record_rows.load_owned(view, bucket_id, file).strip()
+    return FileRecords(own, _versions(view, bucket_id, file))
+
+
+def _versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[str, Record], ...]:
+    """Return the newest versions of a file, up to the current one or `VERSIONS_MAX`."""
+    start = file + VERSIONS
+
+    def records() -> Iterator[tuple[str, Record]]:
+        for key, _ in islice(row_keys.walk(view, RECORDS, bucket_id, start), VERSIONS_MAX):
+            if not key.startswith(start):
+                return
+            yield key[len(start) :].decode(), record_rows.load_owned(view, bucket_id, key).strip()
+
+    return up_to_first_live(records())
+
+
+def next_files(
+    view: View, bucket_id: bytes, after: bytes, prefix: bytes, limit: int
+) -> list[bytes]:
+    """Return up to `limit` names behind `after` of which this member owns records, in order."""
+    files: list[bytes] = []
+    start = max(after + b"\1", prefix)
+    while len(files) < limit:
+        key, _ = next(row_keys.walk(view, RECORDS, bucket_id, start), (None, None))
+        if key is None or not key.startswith(prefix):
+            break
+        files.append(key.partition(b"\0")[0])
+        start = files[-1] + b"\1"
+    return files
