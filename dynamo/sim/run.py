@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.node_metrics import why_not_ready
-from dynamo.sim.clients import workload
+from dynamo.sim.clients import feed_readers, workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
 from dynamo.sim.clients.races import Races
@@ -42,6 +42,7 @@ LOOK_S = 0.5
 SIZES = (5, 5, 5, 5, 5, 5, 3, 4, 7)
 OPERATIONS, OPERATIONS_BESIDE_RACES = 300, 60
 RACES_SHARE = 0.3
+READERS_SHARE = 0.6
 HINTS_ALONE_SHARE = 0.2
 CHANGES_SHARE = 0.5
 READS_MEND_SHARE = 0.5
@@ -108,6 +109,14 @@ class _RunStage:
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Return the plan of a seed. If `size` or `seconds` is 0, the seed decides it too."""
+    drawn = _plan_for_processes(seed, size, seconds)
+    rng = Random(f"{seed}:readers")
+    if rng.random() >= READERS_SHARE:
+        return drawn
+    return attrs.evolve(drawn, readers=feed_readers.draw(rng, drawn.operations, drawn.seconds))
+
+
+def _plan_for_processes(seed: int, size: int, seconds: float) -> Plan:
     if not has_processes(seed):
         return _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
     rng = Random(f"{seed}:processes")

@@ -60,10 +60,13 @@ def hunt(what: Hunt) -> Kill:
     fault: AbstractContextManager[None] = nullcontext()
     if what.name != SOUND:
         fault = applied(MUTANTS[what.name])
+    # Readers of feeds repair what they read, and could hide another fault.
+    needs_readers = what.name == SOUND or "I21" in MUTANTS[what.name].invariants
     with fault:
         for tried, seed in enumerate(what.seeds, 1):
             with suppress(Found), stopping_at_the_first() as violations:
-                run(plan(seed))
+                drawn = plan(seed)
+                run(drawn if needs_readers else attrs.evolve(drawn, readers=()))
             if violations:
                 cpu = time.process_time() - began
                 return Kill(what.name, "caught", tried, seed, *violations[0], cpu)

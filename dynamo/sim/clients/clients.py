@@ -18,6 +18,7 @@ from dynamo.core.versions.file_versions import VERSIONING
 from dynamo.errors import DynamoError
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.client import PATIENCE_S, SimulatedClient
+from dynamo.sim.clients.feed_readers import SimulatedReader
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.operations import OPERATIONS, read_key
 from dynamo.sim.clients.races import EXACT
@@ -42,11 +43,13 @@ class Clients:
         self._clients = [
             PlannedClient(world, history, number, self.counts) for number in range(plan.clients)
         ]
+        self.readers = [SimulatedReader(world, each, n) for n, each in enumerate(plan.readers)]
 
     def prepare(self) -> None:
         """Create the buckets. Raise `DynamoError` if that takes too long. Simulated time passes."""
         end = self._world.schedule.now + SETUP_S
         used = {operation.bucket for operation in self._plan.operations}
+        used |= {reader.bucket for reader in self._plan.readers}
         exact = {name: bucket for name, bucket in EXACT.items() if name in used}
         for name, properties in (BUCKETS | {n: b.properties for n, b in exact.items()}).items():
             request = requests.put_bucket(name, properties)
@@ -80,6 +83,8 @@ class Clients:
         """Schedule the operations of the plan, which count their time from now."""
         for operation in self._plan.operations:
             self._world.schedule.callLater(operation.at, self.perform, operation)
+        for reader in self.readers:
+            reader.begin(self._plan.seconds)
 
     def perform(self, operation: Operation) -> None:
         """Begin an operation now."""

@@ -71,6 +71,12 @@ def get_page(bucket: str, options: Mapping[str, str]) -> bytes:
     return request_bytes(b"GET", _target(path, options), [])
 
 
+def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
+    """Return the request for a page of a bucket's feed."""
+    path = f"/v1/buckets/{encode_segment(bucket)}/changes"
+    return request_bytes(b"GET", _target(path, options), [])
+
+
 def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
     """Return a request that creates a bucket with these properties, or sets them if it exists."""
     told = {

@@ -28,6 +28,7 @@ from dynamo.sim.clients.workload import APART_KEYS
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.oracle.exact import ExactChecks
+from dynamo.sim.oracle.feeds import FeedChecks
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.merkle import TreeChecks
 from dynamo.sim.oracle.operations import OperationChecks
@@ -154,6 +155,11 @@ INVARIANTS: dict[str, Description] = {
     "I20": Description(
         "Copies lie on different hosts. At rest, no host has a record twice. The W nodes that have "
         "an acknowledged write run on W hosts."
+    ),
+    "I21": Description(
+        "A feed misses nothing. A reader that keeps the change with the highest order of each file "
+        "ends with the state of the store. Each version that it gets was written by a client, and "
+        "no version follows one that has replaced it."
     ),
 }
 """The promises that every run must keep, by the name that reports use.
@@ -378,6 +384,9 @@ class Oracle:
             self._wait(self.settled, STEP_S)
             rest.mended()
         ExactChecks(rest).check()
+        if self.clients.readers:
+            self._wait(self.settled, STEP_S)
+            FeedChecks(rest).check(self.clients.readers)
 
     def _wait(self, until: Callable[[], bool], step: float, most: float = SETTLE_S) -> None:
         end = self.world.schedule.now + most

@@ -63,15 +63,16 @@ class ListingChecks:
 
         `work` contains the node, the bucket and the page size of each listing.
         """
-        found: list[tuple[str, str, dict[str, str]]] = []
-        for node, bucket, limit in work:
-            got: list[dict[str, str] | None] = []
-            self.list_bucket(node, bucket, limit).addCallback(got.append)
-            schedule = self.rest.world.schedule
-            schedule.run_while(lambda got=got: not got, schedule.now + 60.0)  # type: ignore[misc]
-            if got and got[0] is not None:
-                found.append((node, bucket, got[0]))
-        return found
+        found = [(node, bucket, self.list_all(node, bucket, limit)) for node, bucket, limit in work]
+        return [(node, bucket, listed) for node, bucket, listed in found if listed is not None]
+
+    def list_all(self, node: str, bucket: str, limit: int = WHOLE) -> dict[str, str] | None:
+        """Return the result of `list_bucket`. Virtual time passes."""
+        got: list[dict[str, str] | None] = []
+        self.list_bucket(node, bucket, limit).addCallback(got.append)
+        schedule = self.rest.world.schedule
+        schedule.run_while(lambda: not got, schedule.now + 60.0)
+        return got[0] if got else None
 
     def list_bucket(
         self, node: str, bucket: str, limit: int, *, must: bool = True, r: int | None = None

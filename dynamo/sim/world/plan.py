@@ -76,6 +76,25 @@ class PlannedFault:
 
 
 @attrs.frozen(kw_only=True)
+class PlannedReader:
+    """A reader of a bucket's feed."""
+
+    bucket: str
+
+    at: float
+    """Time when the reader begins, in seconds after the cluster is ready."""
+
+    wants_all: bool
+    """True if it begins with all files, and not with now."""
+
+    pause_s: float
+    """Longest time between two pages."""
+
+    limit: int
+    """Changes on one page."""
+
+
+@attrs.frozen(kw_only=True)
 class Plan:
     """A whole run with its clients, operations and faults."""
 
@@ -93,6 +112,8 @@ class Plan:
 
     operations: tuple[Operation, ...]
     faults: tuple[PlannedFault, ...]
+
+    readers: tuple[PlannedReader, ...] = ()
 
     founders: int = 0
     """Number of nodes that found the cluster, if the ring changes during the run. Otherwise 0."""

@@ -1,0 +1,108 @@
+"""Checks at rest what the readers of feeds were told (I21)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.sim.clients.feed_readers import Report, SimulatedReader
+from dynamo.sim.clients.http_client import Response
+from dynamo.sim.clients.workload import BUCKETS
+from dynamo.sim.oracle.listings import WHOLE, ListingChecks
+from dynamo.sim.oracle.operations import name
+from dynamo.sim.oracle.quiescent import QuiescentChecks
+from dynamo.sim.world.history import Place, Write
+
+PAGES_MAX = 30
+"""Pages within which a reader at rest must come to the end of the feed."""
+
+
+@attrs.define(eq=False)
+class FeedChecks:
+    """The checks of all readers."""
+
+    rest: QuiescentChecks
+
+    def check(self, readers: Sequence[SimulatedReader]) -> None:
+        """Let each reader catch up, and compare what it knows with a listing."""
+        for reader in readers:
+            bucket, node = reader.planned.bucket, self.rest.world.running()[0]
+            if not self._catch_up(reader):
+                continue
+            files = ListingChecks(self.rest).list_all(node, bucket)
+            if any(first.order >= second.order for first, second in pairwise(reader.reports)):
+                self._broken(reader, "got a change with a lower order than one before it")
+            for place in sorted(p for p in self.rest.live.history.at if p[0] == bucket):
+                reports = [report for report in reader.reports if report.key == place[1]]
+                if files is not None:
+                    self._judge(reader, place, reports, files.get(place[1], ""))
+
+    def _catch_up(self, reader: SimulatedReader) -> bool:
+        """Read to the end of the feed, through all nodes in turn. Return False if that fails."""
+        schedule, nodes = self.rest.world.schedule, self.rest.world.running()
+        schedule.run_while(lambda: reader.is_busy, schedule.now + 60.0)
+        got: list[bool | Response] = []
+        for turn in range(PAGES_MAX):
+            node = nodes[turn % len(nodes)]
+            got.clear()
+            Deferred.fromCoroutine(reader.read(node, WHOLE)).addCallback(got.append)
+            schedule.run_while(lambda: not got, schedule.now + 60.0)
+            if got[0] is True:
+                return True
+            if isinstance(got[0], Response) and not got[0].stale:
+                told = f"{got[0].failed or got[0].status} {got[0].body.decode()}"
+                self._broken(reader, f"got from {node} at rest: {told}")
+                return False
+        self._broken(reader, f"is not at the end of the feed after {PAGES_MAX} pages at rest")
+        return False
+
+    def _judge(
+        self, reader: SimulatedReader, place: Place, reports: list[Report], etag: str
+    ) -> None:
+        """Judge all that a reader was told of a file. `etag` is what a listing shows of it."""
+        live, by_etag = self.rest.live, self.rest.live.history.by_etag
+        writes = [by_etag.get(report.etag) for report in reports if report.etag]
+        told = [write for write in writes if write is not None and write.place == place]
+        known = max(reports, key=lambda report: report.order).etag if reports else ""
+        wrong = ""
+        if len(told) < len(writes):
+            self._broken(reader, f"was told a version of {name(place)} that nobody wrote")
+        elif known != etag and (reports or self._is_owed(reader, by_etag.get(etag))):
+            have = [by_etag[each].id if each else "no file" for each in (known, etag)]
+            wrong = f"ends with {have[0]} of {name(place)}, but the store has {have[1]}"
+        for newer, older in pairwise(told):
+            if self._has_replaced(newer, older):
+                wrong = f"was told {older.id} of {name(place)} after {newer.id}, which replaced it"
+        losses = self.rest.registry.losses
+        if not wrong:
+            live.tally.held("I21", 1 + len(reports))
+        elif any(losses.lost.get(row) for _, row in self.rest.registry.rows(place)):
+            live.excused["disk lost"] += 1
+        elif losses.put_back & {write.id for write in told}:
+            live.excused["put back"] += 1
+        else:
+            self._broken(reader, f"{wrong}; {self.rest.records(place)}")
+
+    def _is_owed(self, reader: SimulatedReader, write: Write | None) -> bool:
+        """Return True if a reader has to learn of the write that a listing shows."""
+        if reader.planned.wants_all or write is None or reader.began is None:
+            return True
+        return write.begun > reader.began
+
+    def _has_replaced(self, newer: Write, older: Write) -> bool:
+        """Return True if the version of `older` cannot be the current one after that of `newer`."""
+        properties = BUCKETS.get(newer.bucket)
+        if properties is not None and properties.conflicts == "siblings":
+            return older.id in (newer.seen or ()) and not self.rest.live.uncovered(newer, older)
+        registry = self.rest.registry
+        if properties is None:
+            return newer.needs == older.id
+        orders = [[registry.versions[d].order for d in registry.dots[w.id]] for w in (newer, older)]
+        return max(orders[1]) < min(orders[0])
+
+    def _broken(self, reader: SimulatedReader, text: str) -> None:
+        who = f"The reader r{reader.number + 1} of {reader.planned.bucket}"
+        self.rest.live.tally.broken("I21", self.rest.live.now(), f"{who} {text}")
