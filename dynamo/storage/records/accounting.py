@@ -38,7 +38,7 @@ from functools import lru_cache
 from operator import add, sub
 from typing import Any, NamedTuple
 
-import attrs
+import msgspec
 
 from dynamo.core.versions.file_versions import VERSION_MARK
 from dynamo.core.versions.record import Context, Record
@@ -86,34 +86,33 @@ class PendingList(NamedTuple):
     chunks: ChunkLists
 
 
-@attrs.define
-class CommitEffects:
+class CommitEffects(msgspec.Struct):
     """The side effects of one job. They are applied at the end of its commit and after it."""
 
-    unused: list[bytes] = attrs.field(factory=list)
+    unused: list[bytes] = []
     """Digests of chunks that no record names any more."""
 
-    arrived: list[tuple[bytes, tuple[bytes, ...]]] = attrs.field(factory=list)
+    arrived: list[tuple[bytes, tuple[bytes, ...]]] = []
     """Write id and chunks of each large version that came in, even if it changed nothing. This ends
     the uploads for the same write."""
 
-    hinted: list[tuple[str, int]] = attrs.field(factory=list)
+    hinted: list[tuple[str, int]] = []
     """Changes of the number of hints, as target and difference."""
 
-    broken: list[tuple[str, bytes, bytes]] = attrs.field(factory=list)
+    broken: list[tuple[str, bytes, bytes]] = []
     """Table, bucket id and key of each record that was found corrupt."""
 
-    moved: list[Any] = attrs.field(factory=list)
+    moved: list[Any] = []
     """Changes of owned keys, as `dynamo.storage.records.key_index.Moved`."""
 
-    changed: list[RecordChange] = attrs.field(factory=list)
+    changed: list[RecordChange] = []
     """The same changes, for `dynamo.storage.records.feed_logs`."""
 
-    crowded: list[tuple[bytes, bytes, int]] = attrs.field(factory=list)
+    crowded: list[tuple[bytes, bytes, int]] = []
     """Bucket id, key and number of versions of each owned record that has many of them, or had
     before."""
 
-    sizes: dict[bytes, BucketSize] = attrs.field(factory=dict)
+    sizes: dict[bytes, BucketSize] = {}
     """Changes of what this node owns of each bucket, by bucket id."""
 
     pending: PendingList | None = None
