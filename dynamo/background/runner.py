@@ -207,6 +207,11 @@ class Runner:
         """Return the names of the tasks, in the order in which they were added."""
         return tuple(self._tasks)
 
+    @property
+    def paused(self) -> tuple[str, ...]:
+        """Return the names of the tasks that an operator has paused."""
+        return tuple(task.name for task in self._tasks.values() if task.paused)
+
     def pause(self, name: str) -> None:
         """Start no more steps of a task until `resume`. A step in progress still ends.
 
