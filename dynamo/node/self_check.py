@@ -186,7 +186,7 @@ class SelfCheck:
             has_tls="clients" in self.certificates,
             neighbours=tuple(self._neighbours()),
             disk=self._disk_state(),
-            paused=tuple(n for n in runner.names if runner.status(n).state == "paused"),
+            paused=runner.paused,
             change_waits=tuple(self._change_waits()),
             change_needs=tuple(self.view.layouts.missing_members()),
             address=str(config.advertise.cluster),
