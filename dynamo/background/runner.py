@@ -303,6 +303,7 @@ class Runner:
         if task.idle_s < IDLE_BEAT_S:
             return task.idle_s
         past_beat = (self._clock.seconds() - self._began + task.idle_s) % IDLE_BEAT_S
+        # A step that ended just before a beat must not be repeated at that beat.
         return task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else task.idle_s
 
     def _run(self, task: Task) -> None:
