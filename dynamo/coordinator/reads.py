@@ -16,7 +16,7 @@ with its disk. Its answer then counts only together with those of the nodes that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import attrs
 import msgspec
@@ -24,14 +24,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.asking.poll import ASK_NEXT_AFTER_S, Poll
+from dynamo.asking.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
 from dynamo.asking.timeout_queue import TimeoutQueue
-from dynamo.coordinator.missing_contents import fetch_contents
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.requests import QuorumOptions
 from dynamo.core.quorum import NOBODY, ReadTally, Verdict
 from dynamo.core.ring.preference_list import PreferenceList
-from dynamo.core.versions.record import Context, Record
+from dynamo.core.versions.record import Context, Record, Version
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
@@ -387,3 +386,42 @@ def _not_loaded(failure: Failure) -> None:
         "time-out",
         failure=failure,
     )
+
+
+async def fetch_contents(
+    view: ClusterView,
+    pace: TimeoutQueue,
+    place: tuple[bytes, bytes],
+    record: Record,
+    copies: Mapping[str, Record],
+    terms: QuorumOptions,
+    *,
+    others: Sequence[str] = (),
+    wanted: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
+) -> Record:
+    """Return the record with the content of its `wanted` versions. Raises `QuorumNotMet`.
+
+    It is the merge of `copies`. The nodes in `others` have sent none, and are asked last. If a
+    version was replaced since, the newer one takes its place.
+    """
+
+    def ask(name: str) -> Deferred[PeerReply]:
+        return view.replica(name).call(peer_messages.Read(*place, True))
+
+    names, until = [*copies, *others], pace.clock.seconds() + terms.timeout
+    while lacking := {v.id for v in wanted(record) if v.stripped}:
+        names = [n for n in names if n not in copies or _has_any(copies[n], lacking)]
+        inquiry = Inquiry(ask, names, 1, pace)
+        await inquiry.start(until - pace.clock.seconds())
+        if not inquiry.answers:
+            why = str(inquiry.error or "no replica could send the file's bytes")
+            raise QuorumNotMet("read", 0, 1, why)
+        for name, reply in inquiry.answers.items():
+            assert isinstance(reply, peer_messages.ReadReply)
+            names.remove(name)
+            record = record.merge(reply.record, latest=terms.keeps_latest)
+    return record.newest() if terms.keeps_latest else record
+
+
+def _has_any(record: Record, ids: set[str]) -> bool:
+    return any(version.id in ids for version in record.versions)

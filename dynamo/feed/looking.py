@@ -18,7 +18,7 @@ from dynamo.asking.poll import Poll
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import QuorumOptions, RequestOptions
 from dynamo.core.feed.copies import FileCopy, FileRecords, FileState, merge_records
-from dynamo.core.feed.page import Finding, Page
+from dynamo.core.feed.page import FileFinding, PageWork
 from dynamo.core.feed.position import Scope
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.bucket import Bucket
@@ -40,7 +40,7 @@ class Looker:
     coordinator: Coordinator
     bucket: Bucket
     scope: Scope
-    page: Page
+    page: PageWork
 
     members: set[str]
     """The members that have answered all questions about this page so far."""
@@ -54,14 +54,14 @@ class Looker:
     why_held: str = ""
     """The reason why the state of a file could not be found, or ""."""
 
-    async def look(self, files: Sequence[bytes]) -> dict[bytes, Finding]:
+    async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
         """Return what is found of some files. Those that too few owners can tell are missing."""
         coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
         terms = attrs.evolve(coordinator.terms(self.bucket, MAJORITY, "read"), is_exact=True)
         prefer = coordinator.preferences.preference_list
         owners = {file: prefer(bucket_id, file, terms.copies, True) for file in files}
-        findings: dict[bytes, Finding] = {}
-        slow: dict[bytes, Deferred[Finding | None]] = {}
+        findings: dict[bytes, FileFinding] = {}
+        slow: dict[bytes, Deferred[FileFinding | None]] = {}
         grace = coordinator.repairer.grace
         since = grace.enter()
         try:
@@ -105,7 +105,7 @@ class Looker:
 
     def _find_in_copies(
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
-    ) -> Finding | None:
+    ) -> FileFinding | None:
         """Return the finding if a majority of the owners has all that any copy knows."""
         sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
         merged = next(iter(sound.values()), FileRecords())
@@ -120,7 +120,7 @@ class Looker:
         state = FileState(version_id, version, merged.last_stamp())
         witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
         is_known = not self.is_late and self.page.is_known(state, witnesses, is_majority)
-        return Finding(None if is_known else state, copies)
+        return FileFinding(None if is_known else state, copies)
 
     async def _find_by_read(
         self,
@@ -129,7 +129,7 @@ class Looker:
         owners: PreferenceList,
         terms: QuorumOptions,
         since: int,
-    ) -> Finding | None:
+    ) -> FileFinding | None:
         """Bring the copies to a majority of the owners, and read the file. None if that fails."""
         if not owners.majorities.is_met(copies.keys()):
             silent = ", ".join(name for name in owners.all_owners if name not in copies)
@@ -147,10 +147,10 @@ class Looker:
         except DynamoError as error:
             corrupt = copies.keys() - sound.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt):
-                return Finding(None, copies)  # The repair or the next write makes new entries.
+                return FileFinding(None, copies)  # The repair or the next write makes new entries.
             self.why_held = str(error)
             return None
         if newest is None:
-            return Finding(FileState("", None, merged.last_stamp()), copies)
+            return FileFinding(FileState("", None, merged.last_stamp()), copies)
         stamp = max(newest.version.stamp, merged.last_stamp())
-        return Finding(FileState(newest.id, newest.version.strip(), stamp), copies)
+        return FileFinding(FileState(newest.id, newest.version.strip(), stamp), copies)

@@ -18,7 +18,7 @@ from dynamo.asking.poll import Poll
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.core.feed.changes import EVERYTHING, PAGE_MAX, Change, ChangePage
 from dynamo.core.feed.listening import LISTENED, listened_until_ms
-from dynamo.core.feed.page import MemberNews, Page
+from dynamo.core.feed.page import MemberNews, PageWork
 from dynamo.core.feed.position import (
     ORDER_SHIFT,
     Position,
@@ -190,7 +190,7 @@ class FeedReader:
         coordinator, asked_ms = self.coordinator, self.coordinator.writer.wall_ms()
         news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
-        page = Page(position, news, set(members), limit)
+        page = PageWork(position, news, set(members), limit)
         is_late = position.since_ms < asked_ms - self.keep_ms
         if is_late and page.strangers:
             days = spoken_time(self.keep_ms / 1000)
@@ -224,7 +224,9 @@ class FeedReader:
         await deferLater(self._clock, seconds)  # type: ignore[arg-type]
 
 
-def _changes_of(page: Page, bucket: Bucket, first_order: int, now_ms: int) -> tuple[Change, ...]:
+def _changes_of(
+    page: PageWork, bucket: Bucket, first_order: int, now_ms: int
+) -> tuple[Change, ...]:
     plain_id = NULL if versioning_of(bucket.properties) else ""
     return tuple(
         Change(

@@ -17,7 +17,8 @@ from dynamo.core.versions.size_limits import size_of
 from dynamo.errors import Corrupt, DynamoError, NotReady
 from dynamo.interfaces import ClusterView
 from dynamo.replica.local import SCAN_BYTES, Handler
-from dynamo.storage.records import feed_logs
+from dynamo.storage.feeds import logs
+from dynamo.storage.feeds.files import VERSIONS_MAX, next_files, read_file
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire.feed_messages import FeedLook, FeedLookReply, FeedRead, FeedReadReply, FeedWake
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
@@ -48,14 +49,14 @@ class FeedResponder:
         if op.passed is not None and records.preloader.is_needed:
             await records.load_range(op.bucket_id, max(op.passed, op.scope.prefix), limit)
         view = records.engine.view()
-        log = feed_logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
+        log = logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
         files: list[bytes] = []
         if log is None:
-            last = feed_logs.sound_end(view, op.bucket_id)
+            last = logs.sound_end(view, op.bucket_id)
             del view
             log = LogExcerpt(False, last or await self._begin_log(op.bucket_id))
         elif op.passed is not None:
-            files = feed_logs.next_files(view, op.bucket_id, op.passed, op.scope.prefix, limit)
+            files = next_files(view, op.bucket_id, op.passed, op.scope.prefix, limit)
         if op.waiter and not log.entries:
             self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
             records.awaited[op.bucket_id] = partial(self._wake, op.bucket_id)
@@ -66,7 +67,7 @@ class FeedResponder:
     def _begin_log(self, bucket_id: bytes) -> Deferred[int]:
         now_ms = self.wall_ms()
         return self.records.submit(
-            lambda txn, _: feed_logs.begin_log(txn, bucket_id, now_ms), frees_space=True
+            lambda txn, _: logs.begin_log(txn, bucket_id, now_ms), frees_space=True
         )
 
     def _wake(self, bucket_id: bytes) -> None:
@@ -86,18 +87,18 @@ class FeedResponder:
     def _copies(self, op: FeedLook) -> PeerReply:
         """Return the copies, and what the log says of them at the very same moment."""
         view, bucket_id = self.records.engine.view(), op.bucket_id
-        later = feed_logs.read_log(view, bucket_id, op.after, op.scope, feed_logs.SCANNED_MAX)
+        later = logs.read_log(view, bucket_id, op.after, op.scope, logs.SCANNED_MAX)
         changed = {file for _, file, _ in later.entries} if later and later.is_at_end else None
         copies: list[FileCopy] = []
         size = 0
         for file in op.files[:PAGE_MAX]:
             try:
-                records = feed_logs.read_file(view, bucket_id, file)
+                records = read_file(view, bucket_id, file)
             except Corrupt:
                 self.records.request_repair(bucket_id, file)
                 copies.append(FileCopy(None))
                 continue
-            is_cut = len(records.versions) >= feed_logs.VERSIONS_MAX
+            is_cut = len(records.versions) >= VERSIONS_MAX
             counts = not is_cut and not self.members_awaited(bucket_id, file, True)
             copies.append(FileCopy(records, counts, changed is not None and file not in changed))
             size += size_of(records.own)

@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.core.feed.listening import is_listened, listened_until_ms
 from dynamo.storage.disk.engine import View
-from dynamo.storage.records import feed_logs
+from dynamo.storage.feeds import logs
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.storage.state.node_state import BucketTable
 
@@ -26,19 +26,17 @@ class LogTrimming:
         """Delete some rows. Return True if there were any, because then there may be more."""
         rows = self._unwanted(self.records.engine.view())
         if rows:
-            await self.records.submit(
-                lambda txn, _: feed_logs.drop_rows(txn, rows), frees_space=True
-            )
+            await self.records.submit(lambda txn, _: logs.drop_rows(txn, rows), frees_space=True)
         return bool(rows)
 
     def _unwanted(self, view: View) -> list[bytes]:
         now_ms, rows = self.wall_ms(), list[bytes]()
-        for bucket_id in feed_logs.logged_buckets(view):
+        for bucket_id in logs.logged_buckets(view):
             if self._has_ended(bucket_id, now_ms):
-                rows += feed_logs.all_rows(view, bucket_id)
+                rows += logs.all_rows(view, bucket_id)
             else:
-                rows += feed_logs.old_rows(view, bucket_id, now_ms - self.keep_ms)
-            if len(rows) >= feed_logs.DROPPED_MAX:
+                rows += logs.old_rows(view, bucket_id, now_ms - self.keep_ms)
+            if len(rows) >= logs.DROPPED_MAX:
                 break
         return rows
 

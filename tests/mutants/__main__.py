@@ -2,8 +2,8 @@
 
 Each mutant first runs the seeds that are known to find it (`tests.mutants.seeds`). If none of them
 does, it runs other seeds from 1 on until one violates an invariant. With `--first` or `--seeds`,
-only the given seeds are run. Otherwise a mutant of conditional writes needs no seed if its
-situation shows it (`tests.mutants.of_conditions`).
+only the given seeds are run. Otherwise a mutant needs no seed if it has a situation that
+shows it (`tests.mutants.registry.SITUATIONS`).
 
 All seeds are first run without a mutant. A seed that already fails then is not used.
 
@@ -23,9 +23,8 @@ import dynamo.node
 import dynamo.sim.run
 from dynamo.sim.node_logs import silence
 from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all, slices
-from tests.mutants.of_conditions import SHOWN_BY, has_right_answers
 from tests.mutants.patch import applied
-from tests.mutants.registry import MUTANTS
+from tests.mutants.registry import MUTANTS, SITUATIONS
 from tests.mutants.seeds import KNOWN
 
 SEEDS = 60
@@ -55,7 +54,7 @@ def main(arguments: list[str] | None = None) -> int:
     kills: dict[str, Kill] = {}
     if asked.first is None and asked.seeds is None:
         _hunt({name: KNOWN[name] for name in names if KNOWN.get(name)}, kills, bad, how)
-        _play([name for name in names if name in SHOWN_BY and name not in KNOWN], kills)
+        _play([name for name in names if name in SITUATIONS and name not in KNOWN], kills)
     left = [name for name in names if name not in kills or kills[name].word == "survived"]
     _hunt(dict.fromkeys(left, rest), kills, bad, how)
     print(_table(list(kills.values())))
@@ -84,10 +83,11 @@ def _hunt(
 
 def _play(names: list[str], kills: dict[str, Kill]) -> None:
     """Play the situation of each mutant, and add those that it shows to `kills`."""
-    for name in filter(has_right_answers, names):
+    for name in [name for name in names if SITUATIONS[name]()]:
         with applied(MUTANTS[name]):
-            if not has_right_answers(name):
-                kills[name] = Kill(name, "caught", invariant="I19", text=SHOWN_BY[name][0])
+            if not SITUATIONS[name]():
+                invariant = MUTANTS[name].invariants[0]
+                kills[name] = Kill(name, "caught", invariant=invariant, text="in its situation")
                 print(_line(kills[name]), flush=True)
 
 

@@ -1,9 +1,11 @@
 """Mutants of conditional writes: each leaves out one rule of the protocol.
 
-`SHOWN_BY` names the situation of `tests.conditional.situations` in which the rule matters.
+Each names the situation of `tests.conditional.situations` in which the rule matters.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from tests.conditional.situations import SITUATIONS
 from tests.mutants.patch import Edit, Mutant
@@ -16,18 +18,11 @@ ACCEPTOR = "dynamo.replica.acceptor:Acceptor"
 TAKE_OVER = "dynamo.replica.take_over:ProposalTakeOver"
 PURGE = "dynamo.storage.records.purge"
 
-SHOWN_BY: dict[str, tuple[str, str]] = {}
-"""The situation that shows each mutant, and the state of versioning in it."""
-
-
-def has_right_answers(name: str) -> bool:
-    """Play the situation of a mutant. Return True if some order explains all answers in it."""
-    situation, versioning = SHOWN_BY[name]
-    return SITUATIONS[situation].play(versioning).is_linearizable()
+SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
 
 
 def _without(name: str, breaks: str, situation: str, *edits: Edit, versioning: str = "") -> Mutant:
-    SHOWN_BY[name] = (situation, versioning)
+    SITUATIONS_OF[name] = lambda: SITUATIONS[situation].play(versioning).is_linearizable()
     return Mutant(name, breaks, ("I19",), edits)
 
 

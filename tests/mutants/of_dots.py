@@ -116,9 +116,9 @@ MUTANTS = (
         ("I1", "I9"),
         (
             Edit(
-                "dynamo.background.tombstone_collector:_grave",
-                "remembers = record.newest_repeatable() > remembered",
-                "remembers = False",
+                "dynamo.background.tombstone_collector:TombstoneCollector._is_needed",
+                "if tombstone.newest_repeatable() >",
+                "if 0 >",
             ),
         ),
     ),

@@ -21,6 +21,7 @@ from tests.mutants import (
     of_buckets,
     of_conditions,
     of_dots,
+    of_feeds,
     of_hints,
     of_hosts,
     of_members,
@@ -43,7 +44,11 @@ _MODULES = (
     of_members,
     of_rings,
     of_conditions,
+    of_feeds,
 )
+
+SITUATIONS = of_conditions.SITUATIONS_OF | of_feeds.SITUATIONS_OF
+"""For some mutants, a function that plays a situation and returns True if all goes right in it."""
 
 MUTANTS: dict[str, Mutant] = {
     mutant.name: mutant for module in _MODULES for mutant in module.MUTANTS

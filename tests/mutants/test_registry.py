@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Mapping
-from functools import cache, partial
+from functools import cache
 from operator import is_
 from typing import Any
 
@@ -13,13 +13,12 @@ import pytest
 import dynamo.node
 from dynamo.core import quorum
 from dynamo.core.versions import record
-from tests.mutants.of_conditions import SHOWN_BY, has_right_answers
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
 from tests.mutants.probes_of_hosts import PROBES as OTHER_PROBES
-from tests.mutants.registry import MUTANTS
+from tests.mutants.registry import MUTANTS, SITUATIONS
 from tests.mutants.seeds import KNOWN
 
-PROBES = OTHER_PROBES | {name: partial(has_right_answers, name) for name in SHOWN_BY}
+PROBES = OTHER_PROBES | SITUATIONS
 
 Picture = dict[str, tuple[Mapping[str, Any], dict[str, Any]]]
 """The namespace of each module and class of `dynamo`, and a copy of what it held."""
@@ -82,7 +81,7 @@ def test_every_mutant_has_a_probe_and_says_who_should_notice() -> None:
 
 def test_every_mutant_is_named_with_the_seeds_that_are_known_to_find_it() -> None:
     """The list is empty if no seed is known. A mutant that a situation shows needs no seed."""
-    assert sorted({*KNOWN, *SHOWN_BY}) == sorted(MUTANTS)
+    assert sorted({*KNOWN, *SITUATIONS}) == sorted(MUTANTS)
     assert all(seed > 0 for seeds in KNOWN.values() for seed in seeds)
 
 

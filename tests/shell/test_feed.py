@@ -6,9 +6,10 @@ import pytest
 
 from dynamo.core.feed.listening import KEEP_S
 from dynamo.core.versions.bucket import BucketProperties
+from dynamo.core.versions.record import EMPTY, make_draft
 from dynamo.errors import BadRequest, NotOffered, NotReady, PositionExpired
-from dynamo.feed.reading import SETTLE_S
-from dynamo.storage.records import feed_logs
+from dynamo.feed.reading import LOOKED_MAX, SETTLE_S
+from dynamo.storage.feeds import logs
 from dynamo.storage.state.store_format import format_of
 from dynamo.wire.feed_messages import FeedRead
 from dynamo.wire.peer_messages import Scan
@@ -23,7 +24,7 @@ RULES = pytest.mark.parametrize("conflicts", ["siblings", "latest"])
 
 
 def rows_of(node):
-    return list(node.engine.view().keys(feed_logs.FEEDS, b""))
+    return list(node.engine.view().keys(logs.FEEDS, b""))
 
 
 def bucket_id(cluster):
@@ -34,6 +35,14 @@ def trim(cluster):
     for node in cluster.up:
         while cluster.run(node.background.trimming.step()):
             pass
+
+
+def put_on_one(cluster, name, key, body=b"x"):
+    """Store a file on one owner only, which keeps hints for the others."""
+    cluster.cut(name, known=False)
+    cluster.put(name, key, body, options={"w": 1})
+    cluster.pass_time(2)
+    cluster.heal()
 
 
 def recover(cluster, name):
@@ -70,9 +79,9 @@ def test_a_bucket_without_readers_has_no_log_and_keeps_its_format():
     assert cluster.reap() == 0
     node = cluster.nodes["n1"]
     assert rows_of(node) == []
-    assert format_of(node.engine.view()) < feed_logs.FORMAT
+    assert format_of(node.engine.view()) < logs.FORMAT
     Reader(cluster)
-    assert format_of(node.engine.view()) == feed_logs.FORMAT
+    assert format_of(node.engine.view()) == logs.FORMAT
 
 
 @pytest.mark.parametrize("limit", [1, 7, 1000])
@@ -99,6 +108,17 @@ def test_changes_during_the_first_pass_are_not_missed():
     cluster.delete("n1", "h")
     reader.news(limit=2)
     assert sorted(reader.files) == ["a", "d", "f"]
+
+
+def test_a_pass_keeps_step_with_the_member_that_has_most_files():
+    cluster = TestCluster(5, n=1)
+    busy = [key for key in (f"a{n:04}" for n in range(900)) if cluster.ranking(key)[0] == "n1"]
+    last = next(key for key in (f"z{n}" for n in range(99)) if cluster.ranking(key)[0] == "n2")
+    keys = [*busy[: LOOKED_MAX + 2], last]
+    for writing in [cluster.begin(cluster.put_later("n1", key)) for key in keys]:
+        cluster.wait(writing)
+    reader = Reader(cluster, everything=True)
+    assert [key for key, _ in reader.news(limit=LOOKED_MAX + 10)] == keys
 
 
 def test_a_page_keeps_its_limit_also_inside_of_a_commit():
@@ -172,7 +192,7 @@ def test_a_lost_disk_causes_no_repeats():
 
 
 @RULES
-def test_a_reader_misses_nothing_if_all_disks_are_replaced_while_it_is_away(conflicts):
+def test_a_reader_misses_nothing_if_all_disks_are_replaced(conflicts):
     cluster = TestCluster(3, conflicts=conflicts)
     cluster.put("n1", "gone")
     reader = Reader(cluster, everything=True)
@@ -192,11 +212,18 @@ def test_a_reader_misses_nothing_if_all_disks_are_replaced_while_it_is_away(conf
 def test_what_one_owner_has_is_written_back_before_it_is_reported(conflicts):
     cluster = TestCluster(3, conflicts=conflicts)
     reader = Reader(cluster)
-    cluster.put_without(("n2", "n3"), "n1", "k", b"x" * 100_000, options={"w": 1})
-    cluster.heal()
-    assert reader.news("n2") == [("k", "stored")]
-    cluster.wipe("n1")
+    put_on_one(cluster, "n3", "k", b"x" * 100_000)
+    assert reader.news() == [("k", "stored")]
+    cluster.wipe("n3")
     assert cluster.bodies("n2", "k", r=3) == [b"x" * 100_000]
+
+
+def test_a_write_whose_node_died_before_it_told_anybody_is_reported():
+    cluster = TestCluster(3)
+    reader = Reader(cluster)
+    record = EMPTY.put(make_draft(write=b"w", size=0, etag="e"), actor="n9", stamp=1)
+    cluster.wait(cluster.nodes["n3"].records.merge(bucket_id(cluster), b"k", record))
+    assert reader.news() == [("k", "stored")]
 
 
 def test_a_delete_is_reported_although_a_member_never_saw_the_file():
@@ -215,11 +242,38 @@ def test_a_delete_is_reported_although_a_member_never_saw_the_file():
 
 def test_a_write_that_is_under_way_when_a_reader_begins_is_reported():
     cluster = TestCluster(3)
-    cluster.put_without(("n2", "n3"), "n1", "k", options={"w": 1})
-    cluster.heal()
+    put_on_one(cluster, "n1", "k")
     reader = Reader(cluster)
     cluster.hand_off()
     assert reader.news() == [("k", "stored")]
+
+
+def test_a_state_that_arrives_between_the_two_rounds_is_reported():
+    """The reader must not take the members that have just got it for witnesses."""
+    cluster = TestCluster(3)
+    reader = Reader(cluster)
+    put_on_one(cluster, "n1", "k")
+    cluster.put("n1", "young")
+    reading = cluster.begin(reader.asking())
+    cluster.pass_time(SETTLE_S / 4)
+    cluster.hand_off()
+    assert [change.key for change in cluster.wait(reading).changes] == ["k", "young"]
+
+
+def test_owners_that_have_lost_their_disks_bring_no_old_state_back():
+    cluster = TestCluster(3)
+    reader = Reader(cluster, at="n2")
+    cluster.put("n1", "k", b"old")
+    old = cluster.get("n1", "k").record
+    cluster.put("n1", "k", b"new")
+    reader.news()
+    emptied = [cluster.wipe("n2"), cluster.wipe("n3")]
+    cluster.cut("n1")
+    reader.news()
+    for node in emptied:
+        cluster.wait(node.records.merge(bucket_id(cluster), b"k", old))
+    with pytest.raises(NotReady, match="cannot go on"):
+        reader.page()
 
 
 def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():

@@ -16,8 +16,8 @@ from twisted.internet.defer import Deferred
 from dynamo.asking.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.conditional.majority import MajorityInquiry
-from dynamo.coordinator.missing_contents import fetch_contents
 from dynamo.coordinator.preference_cache import PreferenceCache
+from dynamo.coordinator.reads import fetch_contents
 from dynamo.coordinator.replication import ReplicationContext
 from dynamo.coordinator.requests import QuorumOptions
 from dynamo.coordinator.uploads import INLINE_MAX

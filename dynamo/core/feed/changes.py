@@ -1,4 +1,4 @@
-"""What a reader of a bucket's feed gets."""
+"""The changes and pages that a reader of a bucket's feed gets."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FileCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one member has of a file."""
+    """A member's copy of a file."""
 
     records: FileRecords | None
     """None if a record is corrupt."""

@@ -17,7 +17,7 @@ from dynamo.core.versions.record import Record
 NUMBERS_A_MS = 1000
 
 Weight = Literal["major", "minor", "none"]
-"""What a change of a record means to readers. Most readers skip minor ones."""
+"""The meaning of a change of a record to readers. Most readers skip minor ones."""
 
 Entry = tuple[int, bytes, bool]
 """The number of an entry, the name of its file, and True if the change is minor."""

@@ -1,4 +1,4 @@
-"""Whether somebody listens to a bucket. Only then the members keep its feed."""
+"""The documents that tell if somebody listens to a bucket. Only then the members keep its feed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One page of a feed: which files to look at, which of them to report, and the next position.
+"""The rules for a page of a feed: which files to look at and to report, and the next position.
 
 The position keeps one promise. If a member's log is read up to some number, and has no later entry
 for a file, then the reader knows a state of this file that is at least as new as the member's copy.
@@ -19,7 +19,7 @@ from dynamo.core.feed.position import Position, tag_of
 
 
 class MemberNews(msgspec.Struct, frozen=True, array_like=True):
-    """What a member has behind a reader's position."""
+    """The entries and files that a member has behind a reader's position."""
 
     log: LogExcerpt
 
@@ -35,7 +35,7 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
     has_more_files: bool = False
 
 
-class Finding(NamedTuple):
+class FileFinding(NamedTuple):
     """The result of a look at a file."""
 
     state: FileState | None
@@ -58,7 +58,7 @@ _PASS = ""
 """Stands for the pass where a member is named."""
 
 
-class Page:
+class PageWork:
     """The work on one page. Call `next_files` and `take` in turn until no files are left.
 
     `news` is what the members that answer have said, and `members` are all.
@@ -75,7 +75,7 @@ class Page:
         """For each file, the members that have an entry for it, or name it in the pass."""
         self._steps = deque(self._entries() + self._files_of_pass())
         self._taken: list[_Step] = []
-        self._findings: dict[bytes, Finding] = {}
+        self._findings: dict[bytes, FileFinding] = {}
         self._unread: dict[str, _Step] = {}
         """The first step of each member, and of the pass, that could not be done."""
         self._passed = position.passed
@@ -137,7 +137,7 @@ class Page:
             self._taken.append(self._steps.popleft())
         return list(files)
 
-    def take(self, findings: Mapping[bytes, Finding]) -> None:
+    def take(self, findings: Mapping[bytes, FileFinding]) -> None:
         """Take what was found of those files. If one is missing, its members wait at it."""
         self._findings.update(findings)
         taken, self._taken = self._taken, []
@@ -151,7 +151,7 @@ class Page:
                 self._steps.extendleft(reversed(taken[place:]))
                 return
 
-    def _is_heard(self, step: _Step, finding: Finding) -> bool:
+    def _is_heard(self, step: _Step, finding: FileFinding) -> bool:
         if step.member != _PASS:
             return step.member in finding.heard
         return self._passing_holders[step.file].issubset(finding.heard)

@@ -46,7 +46,7 @@ def draw(rng: Random, operations: Sequence[Operation], seconds: float) -> tuple[
     )
 
 
-class Report(msgspec.Struct, frozen=True):
+class ToldChange(msgspec.Struct, frozen=True):
     """A change, as a reader gets it."""
 
     key: str
@@ -56,7 +56,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class _Page(msgspec.Struct):
-    changes: list[Report]
+    changes: list[ToldChange]
     next: str
     more: bool
 
@@ -68,7 +68,7 @@ class SimulatedReader:
     world: World
     planned: PlannedReader
     number: int
-    reports: list[Report] = attrs.field(factory=list)
+    reports: list[ToldChange] = attrs.field(factory=list)
     """All changes that the reader has got, in the order of their arrival."""
 
     began: float | None = None

@@ -8,7 +8,7 @@ from itertools import pairwise
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.sim.clients.feed_readers import Report, SimulatedReader
+from dynamo.sim.clients.feed_readers import SimulatedReader, ToldChange
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle.listings import WHOLE, ListingChecks
@@ -60,7 +60,7 @@ class FeedChecks:
         return False
 
     def _judge(
-        self, reader: SimulatedReader, place: Place, reports: list[Report], etag: str
+        self, reader: SimulatedReader, place: Place, reports: list[ToldChange], etag: str
     ) -> None:
         """Judge all that a reader was told of a file. `etag` is what a listing shows of it."""
         live, by_etag = self.rest.live, self.rest.live.history.by_etag

@@ -40,7 +40,7 @@ Call = Generator[float, None, Any]
 
 
 @attrs.define
-class Change:
+class ChunkChange:
     """A change of a directory: a name got new bytes, or was deleted."""
 
     number: int
@@ -63,7 +63,7 @@ class ChunkFiles:
         """The chunks that a process sees."""
         self.durable: dict[bytes, bytes] = {}
         """The chunks that a power cut would leave if all unsynced changes were lost."""
-        self.unsynced: dict[int, list[Change]] = {}
+        self.unsynced: dict[int, list[ChunkChange]] = {}
         """The changes that are not durable yet, in order, by directory."""
         self.temps: dict[str, bool] = {}
         """The temporary files by name. The value is True if all bytes are written."""
@@ -89,7 +89,7 @@ class ChunkFiles:
             self.flipped.discard(digest)
         self.bytes_used += len(data or b"") - len(old)
         self.changes += 1
-        change = Change(self.changes, now, digest, data)
+        change = ChunkChange(self.changes, now, digest, data)
         self.unsynced.setdefault(digest[0], []).append(change)
 
     def sync(self, shelf: int, number: int) -> None:
@@ -105,7 +105,7 @@ class ChunkFiles:
         """Cut the power. Decide at random how many unsynced changes of each name survive."""
         self._write_back(self._seconds())
         for shelf in sorted(self.unsynced):
-            by_name: dict[bytes, list[Change]] = {}
+            by_name: dict[bytes, list[ChunkChange]] = {}
             for change in self.unsynced[shelf]:
                 by_name.setdefault(change.digest, []).append(change)
             for changes in by_name.values():
@@ -321,7 +321,7 @@ class SimChunks:
             self._stopped.callback(None)
 
 
-def _apply(stored: dict[bytes, bytes], change: Change) -> None:
+def _apply(stored: dict[bytes, bytes], change: ChunkChange) -> None:
     if change.data is None:
         stored.pop(change.digest, None)
     else:

@@ -3,7 +3,7 @@
 - The door: `record_store` for writes, `record_reader` for reads.
 - Jobs: `record_jobs` writes and merges, `purge` deletes for good, `row_repair` mends.
 - Rows: `record_rows`, `bodies`, `hints`, `proposal_rows`, and `row_keys` for long keys.
-- Indexes: `key_index`, `merkle_index`, `tombstone_index`, and `feed_logs` for readers of changes.
+- Indexes: `key_index`, `merkle_index`, `tombstone_index`.
 - Counters: `accounting`, `commit_summary`, `recount`.
 - Chunks: `chunk_references`, `reference_jobs`, `unused_chunks`.
 

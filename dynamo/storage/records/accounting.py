@@ -106,7 +106,7 @@ class CommitEffects(msgspec.Struct):
     """Changes of owned keys, as `dynamo.storage.records.key_index.Moved`."""
 
     changed: list[RecordChange] = []
-    """The same changes, for `dynamo.storage.records.feed_logs`."""
+    """The same changes, for `dynamo.storage.feeds.logs`."""
 
     crowded: list[tuple[bytes, bytes, int]] = []
     """Bucket id, key and number of versions of each owned record that has many of them, or had

@@ -1,7 +1,7 @@
 """The last job of each commit, which stores what all its jobs together have changed.
 
 - The keys that changed become one row of table `changes` (`dynamo.storage.records.key_index`).
-- So do they in the log of each bucket that has one (`dynamo.storage.records.feed_logs`).
+- So do they in the log of each bucket that has one (`dynamo.storage.feeds.logs`).
 - The sizes of buckets, the totals and the numbers of hints are updated once.
 - Commit numbers of other members are stored (`dynamo.core.commit_watermarks`). A member whose disk
   was restored from a backup learns from them that it has lost commits.
@@ -20,7 +20,8 @@ from dynamo.errors import Corrupt
 from dynamo.log import make_logger
 from dynamo.storage.disk.engine import Transaction, View
 from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.records import accounting, feed_logs, hints
+from dynamo.storage.feeds import logs
+from dynamo.storage.records import accounting, hints
 from dynamo.storage.records.accounting import BucketSize, CommitEffects, RecordChange
 from dynamo.storage.records.key_index import IndexEntry, KeyIndex
 from dynamo.wire.row_codec import SIGHTING
@@ -114,5 +115,5 @@ class CommitSummary:
             if self._changed:
                 self._places.name_changes(txn, self._changed)
             if self._records:
-                feed_logs.append_changes(txn, self._records, self._now_ms)
+                logs.append_changes(txn, self._records, self._now_ms)
                 self._records = []

@@ -34,6 +34,7 @@ from dynamo.errors import Corrupt
 from dynamo.storage.disk.engine import KEY_BYTES_MAX, TABLES, Engine, Transaction, View
 from dynamo.storage.disk.lmdb_file import Gap, LmdbFile
 from dynamo.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.storage.feeds.logs import FEEDS
 from dynamo.storage.records import (
     accounting,
     bodies,
@@ -44,7 +45,6 @@ from dynamo.storage.records import (
     tombstone_index,
 )
 from dynamo.storage.records.accounting import CommitEffects
-from dynamo.storage.records.feed_logs import FEEDS
 from dynamo.storage.records.key_index import CHANGES, PLACES, IndexEntry
 from dynamo.storage.records.record_rows import HELD
 from dynamo.storage.salvage.inspection import read_catalog, sound_rows

@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
-from dynamo.core.feed.copies import VERSIONS, FileRecords, up_to_first_live
+from dynamo.core.feed.copies import VERSIONS
 from dynamo.core.feed.entries import NUMBERS_A_MS, Entry, LogExcerpt, LogRow, file_of, weigh_change
 from dynamo.core.feed.position import Scope
 from dynamo.core.versions.file_versions import stamp_of
 from dynamo.core.versions.record import Record
 from dynamo.errors import Corrupt
 from dynamo.storage.disk.engine import Transaction, View
-from dynamo.storage.records import record_rows, row_keys
+from dynamo.storage.feeds.files import newest_versions
+from dynamo.storage.records import row_keys
 from dynamo.storage.records.accounting import RecordChange
-from dynamo.storage.records.record_rows import RECORDS
 from dynamo.storage.state.store_format import raise_format
 from dynamo.wire.row_codec import FEED_ROW
 
@@ -31,9 +31,6 @@ FORMAT = 5
 
 SCANNED_MAX = 5000
 """Entries after which a read of a log ends, however few of them the reader wants."""
-
-VERSIONS_MAX = 100
-"""Records of one file that are read to find its current version."""
 
 DROPPED_MAX = 1000
 """Rows that one job deletes."""
@@ -74,7 +71,7 @@ def _is_old_version_deleted(
         return False
     file, is_companion, name = key.partition(VERSIONS)
     with suppress(Corrupt):
-        for other, record in _versions(view, bucket_id, file)[-1:]:
+        for other, record in newest_versions(view, bucket_id, file)[-1:]:
             if record.siblings() and is_companion:
                 return other < name.decode()
             if record.siblings() and old.siblings():
@@ -109,7 +106,7 @@ def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
         txn.delete(FEEDS, row)
 
 
-# Reading logs.
+# Reading.
 
 
 def logged_buckets(view: View) -> Iterator[bytes]:
@@ -186,40 +183,3 @@ def _last_number(view: View, bucket_id: bytes) -> int:
 
 def _row(bucket_id: bytes, number: int) -> bytes:
     return bucket_id + number.to_bytes(8)
-
-
-# Reading the files that logs name. Copies that are held for other nodes have no entries.
-
-
-def read_file(view: View, bucket_id: bytes, file: bytes) -> FileRecords:
-    """Return the owned records that tell the current version of a file. Raises `Corrupt`."""
-    own = record_rows.load_owned(view, bucket_id, file).strip()
-    return FileRecords(own, _versions(view, bucket_id, file))
-
-
-def _versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[str, Record], ...]:
-    """Return the newest versions of a file, up to the current one or `VERSIONS_MAX`."""
-    start = file + VERSIONS
-
-    def records() -> Iterator[tuple[str, Record]]:
-        for key, _ in islice(row_keys.walk(view, RECORDS, bucket_id, start), VERSIONS_MAX):
-            if not key.startswith(start):
-                return
-            yield key[len(start) :].decode(), record_rows.load_owned(view, bucket_id, key).strip()
-
-    return up_to_first_live(records())
-
-
-def next_files(
-    view: View, bucket_id: bytes, after: bytes, prefix: bytes, limit: int
-) -> list[bytes]:
-    """Return up to `limit` names behind `after` of which this member owns records, in order."""
-    files: list[bytes] = []
-    start = max(after + b"\1", prefix)
-    while len(files) < limit:
-        key, _ = next(row_keys.walk(view, RECORDS, bucket_id, start), (None, None))
-        if key is None or not key.startswith(prefix):
-            break
-        files.append(key.partition(b"\0")[0])
-        start = files[-1] + b"\1"
-    return files

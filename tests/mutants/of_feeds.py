@@ -1,0 +1,166 @@
+"""Mutants of the feed of changes: each leaves out one rule of docs/internals/feed.md.
+
+Each names the test of `tests.shell.test_feed` whose situation needs the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from dynamo.errors import DynamoError
+from tests.mutants.patch import Edit, Mutant
+from tests.shell import test_feed as tests
+
+PAGE = "dynamo.core.feed.page:PageWork"
+LOOKER = "dynamo.feed.looking:Looker"
+READER = "dynamo.feed.reading:FeedReader"
+RESPONDER = "dynamo.feed.responder:FeedResponder"
+LOGS = "dynamo.storage.feeds.logs"
+WEIGH = "dynamo.core.feed.entries:weigh_change"
+
+SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
+
+
+def _without(name: str, breaks: str, test: Callable[[], None], *edits: Edit) -> Mutant:
+    def passes() -> bool:
+        try:
+            test()
+        except (AssertionError, ValueError, DynamoError, pytest.fail.Exception):
+            return False
+        return True
+
+    SITUATIONS_OF[name] = passes
+    return Mutant(name, breaks, ("I21",), edits)
+
+
+MUTANTS = (
+    # Logs.
+    _without(
+        "feed-misses-deletes",
+        "A member logs only changes that leave a version.",
+        lambda: tests.test_each_change_is_reported_once_through_any_node("siblings", 3),
+        Edit(f"{LOGS}:append_changes", "if file and weight", "if new.siblings() and weight"),
+    ),
+    _without(
+        "feed-logs-only-what-shows",
+        "A member that has missed a write and its delete logs nothing.",
+        tests.test_a_delete_is_reported_although_a_member_never_saw_the_file,
+        Edit(WEIGH, 'return "major" if knows_more else', 'return "major" if False else'),
+    ),
+    _without(
+        "feed-takes-restores-for-minor",
+        "The delete of a current version counts as that of an old one.",
+        tests.test_versions_markers_and_restored_versions_are_reported,
+        Edit(f"{LOGS}:_is_old_version_deleted", "return other < name.decode()", "return True"),
+    ),
+    _without(
+        "feed-reads-over-gaps",
+        "A reader goes on in a log that lacks rows.",
+        tests.test_a_damaged_log_is_replaced_by_a_pass,
+        Edit(f"{LOGS}:read_log", "if last != row.previous and", "if False and"),
+    ),
+    # Passes.
+    _without(
+        "feed-skips-the-pass",
+        "A reader begins at the end of a log that it does not know.",
+        tests.test_a_damaged_log_is_replaced_by_a_pass,
+        Edit(f"{PAGE}.finish", "frozenset(map(tag_of, passing))", "frozenset()"),
+    ),
+    _without(
+        "feed-pass-runs-ahead",
+        "A pass goes beyond the files that one of its members has named.",
+        tests.test_a_pass_keeps_step_with_the_member_that_has_most_files,
+        Edit(f"{PAGE}._files_of_pass", "if last is None or file <= last", "if True"),
+    ),
+    _without(
+        "feed-pass-hides-deletes",
+        "Each pass leaves out deleted files, as the first one does.",
+        lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("latest"),
+        Edit(f"{PAGE}._report", " and self._before.is_first_pass", ""),
+    ),
+    _without(
+        "feed-tombstones-go-early",
+        "Tombstones are purged although a reader may come back.",
+        lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("latest"),
+        Edit(
+            "dynamo.background.tombstone_collector:TombstoneCollector._is_needed",
+            "kept_ms and is_young",
+            "False",
+        ),
+    ),
+    _without(
+        "feed-deletes-have-no-time",
+        "In a bucket with siblings, nobody knows how old a tombstone is.",
+        lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("siblings"),
+        Edit(
+            "dynamo.coordinator.writes:WriteCoordinator.write",
+            "self.is_listened(order.bucket_id)",
+            "False",
+        ),
+    ),
+    _without(
+        "feed-never-expires",
+        "A reader goes on although deletes may be forgotten.",
+        tests.test_a_position_lasts_for_a_week_and_then_all_is_freed,
+        Edit(f"{READER}._read_page", "if is_late and page.strangers", "if False"),
+    ),
+    # Looks.
+    _without(
+        "feed-reports-a-minority",
+        "A state is reported that only one owner has.",
+        lambda: tests.test_what_one_owner_has_is_written_back_before_it_is_reported("latest"),
+        Edit(f"{LOOKER}._find_in_copies", "if not is_majority({", "if not bool({"),
+    ),
+    _without(
+        "feed-ignores-the-copy",
+        "An entry counts as read although the state that was found lacks the member's copy.",
+        tests.test_a_write_whose_node_died_before_it_told_anybody_is_reported,
+        Edit(f"{LOOKER}._find_by_read", "in merged.by_key(file).items()", "in ()"),
+    ),
+    _without(
+        "feed-counts-empty-disks",
+        "Owners that have lost their disks count towards a majority.",
+        tests.test_owners_that_have_lost_their_disks_bring_no_old_state_back,
+        Edit(f"{RESPONDER}._copies", " and not self.members_awaited(bucket_id, file, True)", ""),
+    ),
+    _without(
+        "feed-passes-what-it-cannot-read",
+        "A log goes on behind a file whose state could not be found.",
+        tests.test_a_log_waits_at_a_file_while_most_of_its_owners_are_down,
+        Edit(f"{PAGE}.take", "self._unread[step.member] = step", "pass"),
+    ),
+    _without(
+        "feed-silent-when-cut-off",
+        "A node that reaches nobody says that nothing has changed.",
+        tests.test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed,
+        Edit(f"{READER}._fetch_news", "if 2 * len(hosts_of(news))", "if 9 * len(hosts_of(news))"),
+    ),
+    # Repeats and orders.
+    _without(
+        "feed-witness-from-before",
+        "A member that had a state before the reader began proves that the reader knows it.",
+        tests.test_a_write_that_is_under_way_when_a_reader_begins_is_reported,
+        Edit(f"{PAGE}.is_known", "state.stamp > self._before.began", "True"),
+    ),
+    _without(
+        "feed-witness-with-later-entry",
+        "A member proves that the reader knows a state which it has got since it named its files.",
+        tests.test_a_state_that_arrives_between_the_two_rounds_is_reported,
+        Edit(f"{RESPONDER}._copies", "changed is not None and file not in changed", "True"),
+    ),
+    _without(
+        "feed-witness-not-passed",
+        "A member proves that the reader knows a file which its pass has not reached.",
+        tests.test_a_pass_keeps_step_with_the_member_that_has_most_files,
+        Edit(f"{PAGE}.is_read", " or member in self.holders[file]", ""),
+        Edit(f"{PAGE}.is_read", "file <= self._before.passed", "True"),
+    ),
+    _without(
+        "feed-orders-by-own-clock",
+        "The members do not learn the orders that a reader gets.",
+        tests.test_a_page_that_is_read_again_has_higher_orders_even_if_its_node_lags,
+        Edit(f"{RESPONDER}._look", "op.stamp", "0"),
+    ),
+)
