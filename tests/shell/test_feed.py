@@ -222,8 +222,10 @@ def test_a_write_whose_node_died_before_it_told_anybody_is_reported():
     cluster = TestCluster(3)
     reader = Reader(cluster)
     record = EMPTY.put(make_draft(write=b"w", size=0, etag="e"), actor="n9", stamp=1)
-    cluster.wait(cluster.nodes["n3"].records.merge(bucket_id(cluster), b"k", record))
-    assert reader.news() == [("k", "stored")]
+    for key in "abcd":
+        for name, node in cluster.nodes.items():
+            cluster.wait(node.records.merge(bucket_id(cluster), (key + name).encode(), record))
+            assert reader.news() == [(key + name, "stored")]
 
 
 def test_a_delete_is_reported_although_a_member_never_saw_the_file():
