@@ -215,7 +215,7 @@ class TargetConnection(Protocol):
 def _explain_loss(reason: Failure) -> DeliveryFailed:
     """Return the error for a connection that has ended before an answer."""
     name, text = type(reason.value).__module__, str(reason.value)
-    if name.startswith("service_identity") or "certificate verify failed" in text:
+    if "certificate verify failed" in text:
         return DeliveryFailed(
             "The certificate is not valid for this host, or no trusted authority has signed it. If "
             "the authority is your own, give the target its file as `ca`.",

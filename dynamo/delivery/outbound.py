@@ -8,24 +8,32 @@ not need, because a webhook gets a request for each write.
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from math import inf
 from typing import Any
 
-from OpenSSL import crypto
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint, connectProtocol
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import ConnectError, ConnectionRefusedError
-from twisted.internet.interfaces import IDelayedCall, IHostResolution, IResolutionReceiver
-from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
+from twisted.internet.interfaces import (
+    IDelayedCall,
+    IHostResolution,
+    IReactorTime,
+    IResolutionReceiver,
+)
+from twisted.internet.protocol import Factory
 from zope.interface import implementer
 
 from dynamo.core.delivery.addresses import IpAddress, TargetUrl, can_reach, parse_url, read_ip
 from dynamo.delivery.connection import ClosedEarly, TargetAnswer, TargetConnection
 from dynamo.delivery.targets import DeliveryFailed
+from dynamo.delivery.trust import TargetTrust
 
 CONNECT_S = 5.0
 """Seconds to look up a name, and again to connect to each of its addresses."""
+
+NAME_S = 2.0
+"""Seconds for which the addresses of a name are used again."""
 
 ADDRESSES_MAX = 4
 """Addresses of one name that are tried."""
@@ -35,8 +43,6 @@ TIMEOUT_S = 10.0
 LOOK_S = 0.5
 """Seconds between two looks for connections whose time is over. A timer for each request would
 cost more."""
-
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
 class Outbound:
@@ -49,6 +55,7 @@ class Outbound:
         self.reactor = reactor
         self._own_ports = own_ports
         self._open: dict[TargetConnection, None] = {}
+        self._look_ups: dict[str, _LookUp] = {}
         self._look: IDelayedCall | None = None
 
     def make_client(self, url: str, *, ca: str = "", timeout_s: float = TIMEOUT_S) -> TargetClient:
@@ -72,15 +79,16 @@ class Outbound:
         """Return a connection to the first address of a target that takes one."""
         own = [host for host, port in self._own_ports() if port == url.port]
         listeners = [address for host in set(own) for address in await self._resolve(host)]
-        why = f"The name {url.host} has no address."
+        why = f"The name {url.host} cannot be found."
         for address in await self._resolve(url.host):
             if address in listeners or address.is_unspecified:
                 raise _own_port(url)
-            kind = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
-            connection = make()
+            kind: Any = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
+            dial = Factory.forProtocol(make)
+            dial.noisy = False
             try:
-                await connectProtocol(
-                    kind(self.reactor, str(address), url.port, CONNECT_S), connection
+                connection = await kind(self.reactor, str(address), url.port, CONNECT_S).connect(
+                    dial
                 )
             except ConnectionRefusedError:
                 why = f"Nothing listens at {url.authority}."
@@ -101,10 +109,11 @@ class Outbound:
         """Return the addresses of a host, or none if the name is not found in time."""
         if (address := read_ip(host)) is not None:
             return [address]
-        found = _Addresses()
-        self.reactor.nameResolver.resolveHostName(found, host)
-        await found.done.addTimeout(CONNECT_S, self.reactor, lambda result, seconds: None)
-        return list(found.addresses)[:ADDRESSES_MAX]
+        look_up = self._look_ups.get(host)
+        if look_up is None or look_up.good_until < self.reactor.seconds():
+            look_up = self._look_ups[host] = _LookUp(self.reactor)
+            self.reactor.nameResolver.resolveHostName(look_up, host)
+        return await look_up.wait()
 
     def _end_late(self) -> None:
         now = self.reactor.seconds()
@@ -121,7 +130,7 @@ class TargetClient:
     def __init__(self, outbound: Outbound, url: TargetUrl, ca: str, timeout_s: float) -> None:
         self.url = url
         self._outbound, self._timeout_s = outbound, timeout_s
-        self._tls = _trust(url.host, ca) if url.scheme == "https" else None
+        self._tls = TargetTrust(url.host, ca) if url.scheme == "https" else None
         self._host = url.authority.encode()
         self._idle: list[TargetConnection] = []
 
@@ -167,23 +176,38 @@ class TargetClient:
 
 
 @implementer(IResolutionReceiver)
-class _Addresses:
-    """Collects the addresses of a name."""
+class _LookUp:
+    """The search for the addresses of a name, which all connections to that name share.
 
-    def __init__(self) -> None:
-        self.addresses: dict[IpAddress, None] = {}
-        self.done: Deferred[None] = Deferred()
+    A search takes one of few threads, and cannot be stopped. So a name server that hangs must not
+    get a new one for each try.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._addresses: dict[IpAddress, None] = {}
+        self._waiting: dict[Deferred[None], None] = {}
+        self.good_until = inf
+
+    async def wait(self) -> list[IpAddress]:
+        """Return the addresses, or none if the name is not found in time."""
+        if self.good_until == inf:
+            done: Deferred[None] = Deferred(self._waiting.pop)
+            self._waiting[done] = None
+            await done.addTimeout(CONNECT_S, self._clock, lambda result, seconds: None)
+        return list(self._addresses)[:ADDRESSES_MAX]
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Do nothing, because a look-up cannot be stopped."""
+        """Do nothing, because a search cannot be stopped."""
 
     def addressResolved(self, address: Any) -> None:
         if (found := read_ip(address.host)) is not None:
-            self.addresses[found] = None
+            self._addresses[found] = None
 
     def resolutionComplete(self) -> None:
-        if not self.done.called:
-            self.done.callback(None)
+        self.good_until = self._clock.seconds() + NAME_S
+        while self._waiting:
+            self._waiting.popitem()[0].callback(None)
 
 
 def _own_port(url: TargetUrl) -> DeliveryFailed:
@@ -192,20 +216,3 @@ def _own_port(url: TargetUrl) -> DeliveryFailed:
         "target another URL.",
         is_down=True,
     )
-
-
-def read_authorities(ca: str) -> list[Certificate]:
-    """Return the certificates in a PEM text. Raise `ValueError` if it has none."""
-    try:
-        found = [Certificate.loadPEM(each) for each in _CERTIFICATE.findall(ca)]
-    except crypto.Error:
-        found = []
-    if not found:
-        raise ValueError("has no certificate in the PEM format")
-    return found
-
-
-def _trust(host: str, ca: str) -> Any:
-    """Return the options of TLS with which only the real `host` is accepted."""
-    root = trustRootFromCertificates(read_authorities(ca)) if ca else None
-    return optionsForClientTLS(host, root)

@@ -45,6 +45,9 @@ class ChangeSender(Protocol):
         twice. The call is cancelled when this member stops sending.
         """
 
+    async def check(self) -> None:
+        """Raise as `send` would if the target is lost. This is called while nothing waits."""
+
 
 class TargetKind(Protocol):
     """All webhooks of a node, or all stores to which it copies."""

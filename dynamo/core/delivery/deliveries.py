@@ -14,6 +14,15 @@ import msgspec
 
 Kind = Literal["webhook", "copy"]
 
+PROGRESS_MARK = "\0delivery/"
+"""The beginning of the keys under which a bucket has the progress of its deliveries."""
+
+BEHIND_S = 10.0
+"""A delivery that is further behind is of interest to all members."""
+
+GAP_SHOWN_MS = 86_400_000
+"""The time for which a gap is of interest to all members."""
+
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     """The order to send the changes of a bucket to a target, as the bucket's documents give it."""
@@ -91,6 +100,12 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     gap_ms: int = 0
     """The last time when the feed no longer had the position. All files that had changed were sent
     then, but the target may have missed deletes."""
+
+
+def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:
+    """Return True if somebody may have to look after a delivery."""
+    has_gap = bool(status.gap_ms) and now_ms - status.gap_ms < GAP_SHOWN_MS
+    return status.state == "failing" or status.behind_s > BEHIND_S or status.refused > 0 or has_gap
 
 
 def sending_order(members: Sequence[str], bucket_id: bytes, delivery: Delivery) -> list[str]:

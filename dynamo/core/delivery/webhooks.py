@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import Literal
+
 import msgspec
+
+from dynamo.core.delivery.deliveries import Delivery
+from dynamo.core.feed.changes import Change
+
+PUT, MULTIPART = "ObjectCreated:Put", "ObjectCreated:CompleteMultipartUpload"
+DELETE, DELETE_MARKER = "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
+EVENTS = (PUT, "ObjectCreated:Post", "ObjectCreated:Copy", MULTIPART, DELETE, DELETE_MARKER)
+"""The names of the events that webhooks get."""
+
+MADE_BY = "::made-by"
+"""The metadata of a file that S3 has made by `Copy` or `Post`, in a bucket with webhooks."""
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,3 +45,80 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         # A log line or a traceback must not show a secret, and the URL may be one.
         return "Webhook(...)"
+
+
+class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One entry of S3's `NotificationConfiguration`: which events go to which webhook."""
+
+    id: str
+    form: Literal["Queue", "Topic", "CloudFunction"]
+    """The name that the client has used for the target. All three mean the same."""
+
+    arn: str
+    events: tuple[str, ...]
+    """Names such as `s3:ObjectCreated:*`."""
+
+    prefix: str = ""
+    suffix: str = ""
+
+    @property
+    def target(self) -> str:
+        """The name of the webhook."""
+        return self.arn.split(":")[4]
+
+    def is_for(self, event: str) -> bool:
+        """Return True if the rule asks for one of `EVENTS`."""
+        return f"s3:{event}" in self.events or f"s3:{event.partition(':')[0]}:*" in self.events
+
+
+class WebhookStart(msgspec.Struct, frozen=True):
+    """The moment from which a bucket sends to a webhook. The fields are those of `Delivery`."""
+
+    id: str
+    position: str
+    created_ms: int
+
+
+class Notification(msgspec.Struct, frozen=True):
+    """The content of a bucket's document `NOTIFICATION`."""
+
+    rules: tuple[EventRule, ...] = ()
+    starts: dict[str, WebhookStart] = {}
+    """The start of each webhook that a rule names. All its rules share one delivery."""
+
+    @classmethod
+    def decode(cls, text: str) -> Notification:
+        """Return what a document says. A bucket without the document has no rules."""
+        return msgspec.json.decode(text, type=cls) if text else cls()
+
+    def encode(self) -> str:
+        """Return the text of the document."""
+        return msgspec.json.encode(self).decode() if self.rules else ""
+
+    def with_rules(self, rules: Sequence[EventRule], start: WebhookStart) -> Notification:
+        """Return the document with other rules. A webhook that stays goes on where it is."""
+        starts = {rule.target: self.starts.get(rule.target, start) for rule in rules}
+        return Notification(tuple(rules), starts)
+
+    def list_deliveries(self) -> Iterator[Delivery]:
+        """Yield one delivery for each webhook. Its `rules` are a list of `EventRule` in JSON."""
+        for target, start in self.starts.items():
+            rules = [rule for rule in self.rules if rule.target == target]
+            yield Delivery(
+                kind="webhook",
+                target=target,
+                id=f"{target}-{start.id}",
+                start=start.position,
+                created_ms=start.created_ms,
+                rules=msgspec.json.encode(rules).decode(),
+            )
+
+
+def name_event(change: Change) -> str:
+    """Return the one of `EVENTS` that a change is."""
+    version = change.version
+    if change.event == "deleted" or version is None:
+        return DELETE_MARKER if version is not None and change.version_id else DELETE
+    if made_by := version.meta.get(MADE_BY):
+        return f"ObjectCreated:{made_by}"
+    return MULTIPART if "-" in version.etag else PUT

@@ -1,0 +1,60 @@
+"""The state of webhooks and copies: what is sent where, how far behind, and what has failed.
+
+GET /v1/deliveries                     of all buckets
+GET /v1/buckets/{bucket}/deliveries    of one bucket
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+import attrs
+
+from dynamo.api.buckets.versions_api import bucket_name
+from dynamo.api.metrics import Gauge
+from dynamo.api.server.errors import Answer, json_answer
+from dynamo.api.server.request import Request
+from dynamo.api.server.site import ApiRoutes
+from dynamo.coordinator.coordinator import Coordinator
+from dynamo.core.delivery.deliveries import DeliveryStatus
+from dynamo.delivery.service import DeliveryService
+
+_LABELS = ("kind", "target")
+
+
+@attrs.define(eq=False)
+class DeliveriesApi:
+    """The routes that end in `/deliveries`."""
+
+    coordinator: Coordinator
+    deliveries: DeliveryService
+
+    app = ApiRoutes()
+
+    @app.route("/v1/deliveries", methods=["GET"])
+    async def of_all(self, request: Request) -> Answer:
+        await self.coordinator.list_buckets()  # A node that has not joined would tell of none.
+        return json_answer({"deliveries": await self.deliveries.describe()})
+
+    @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
+    async def of_bucket(self, request: Request, bucket: str) -> Answer:
+        found = await self.coordinator.find_bucket(bucket_name(bucket))
+        return json_answer({"deliveries": await self.deliveries.describe(found.name)})
+
+
+def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
+    """Yield the metrics of the deliveries that this member runs, by target."""
+    own: dict[tuple[str, str], list[DeliveryStatus]] = {target: [] for target in deliveries.turns}
+    for status in deliveries.describe_own():
+        own[status.kind, status.target].append(status)
+
+    def gauge(name: str, join: Callable[[Iterable[float]], float], field: str) -> Gauge:
+        values = {at: join([0, *(getattr(x, field) for x in found)]) for at, found in own.items()}
+        return Gauge(name, values, _LABELS)
+
+    turns = deliveries.turns.items()
+    yield Gauge("delivered_changes", {at: x.sent for at, x in turns}, _LABELS, counter=True)
+    yield Gauge("delivery_failures", {at: x.failed for at, x in turns}, _LABELS, counter=True)
+    yield gauge("delivery_waiting_changes", sum, "waiting")
+    yield gauge("delivery_refused_files", sum, "refused")
+    yield gauge("delivery_behind_seconds", max, "behind_s")

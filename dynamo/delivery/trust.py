@@ -1,0 +1,63 @@
+"""The TLS of connections to targets: a trusted authority must have certified the target's host.
+
+Twisted's own check of the host lets a certificate pass if it cannot read one of its names, such as
+`*.localhost`. The certificates that nodes make themselves have such names.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cryptography import x509
+from OpenSSL import SSL, crypto
+from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
+from zope.interface import implementer
+
+from dynamo.core.delivery.addresses import read_ip
+
+
+def read_authorities(ca: str) -> list[x509.Certificate]:
+    """Return the certificates in a PEM text. Raise `ValueError` if it has none."""
+    try:
+        return x509.load_pem_x509_certificates(ca.encode())
+    except ValueError:
+        raise ValueError("has no certificate in the PEM format") from None
+
+
+@implementer(IOpenSSLClientConnectionCreator)
+class TargetTrust:
+    """Makes TLS connections to one host. Without `ca`, it trusts the system's authorities."""
+
+    def __init__(self, host: str, ca: str) -> None:
+        self._host = host.removesuffix(".").lower()
+        context = self._context = SSL.Context(SSL.TLS_CLIENT_METHOD)
+        context.set_min_proto_version(SSL.TLS1_2_VERSION)
+        context.set_verify(SSL.VERIFY_PEER, self._is_accepted)
+        if not ca:
+            context.set_default_verify_paths()
+            return
+        store: Any = context.get_cert_store()
+        store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+        for authority in read_authorities(ca):
+            store.add_cert(crypto.X509.from_cryptography(authority))
+
+    def clientConnectionForTLS(self, tlsProtocol: Any) -> SSL.Connection:
+        connection = SSL.Connection(self._context, None)
+        if read_ip(self._host) is None:
+            connection.set_tlsext_host_name(self._host.encode())
+        return connection
+
+    def _is_accepted(self, _: Any, shown: crypto.X509, error: int, depth: int, is_ok: int) -> bool:
+        return bool(is_ok) and (depth > 0 or self._is_named_in(shown))
+
+    def _is_named_in(self, shown: crypto.X509) -> bool:
+        try:
+            extensions = shown.to_cryptography().extensions
+            names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        except Exception:  # What cannot be read proves nothing.
+            return False
+        if (address := read_ip(self._host)) is not None:
+            return address in names.get_values_for_type(x509.IPAddress)
+        # A wildcard stands for exactly one label, the first (RFC 9525 §6.3).
+        fitting = {self._host, f"*.{self._host.partition('.')[2]}"}
+        return any(name.lower() in fitting for name in names.get_values_for_type(x509.DNSName))

@@ -1,0 +1,34 @@
+"""Coroutines that nobody awaits, and that can be cancelled together."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from dynamo.errors import DynamoError
+from dynamo.log import make_logger
+
+log = make_logger()
+
+
+class RunningWork(dict[Deferred[Any], None]):
+    """The Deferreds that have not fired yet, in the order of their beginnings."""
+
+    def begin(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine whose `DynamoError` does no harm. Log any other error."""
+        running = Deferred.fromCoroutine(work)
+        self[running] = None
+        running.addBoth(self._ended, running)
+
+    def cancel(self) -> None:
+        """Cancel all that is still running."""
+        for running in list(self):
+            running.cancel()
+
+    def _ended(self, result: object, running: Deferred[None]) -> None:
+        del self[running]
+        if isinstance(result, Failure) and not result.check(CancelledError, DynamoError):
+            log.failure("A delivery had an unexpected error", failure=result)

@@ -1,0 +1,115 @@
+"""A webhook that keeps a small picture in the bucket `thumbnails` for each one in `photos`.
+
+    pip install pillow
+    printf 'a long random text' > secret
+    # In the configuration of each node, then restart the nodes:
+    #   events: {webhooks: {thumbnails: {url: "http://127.0.0.1:8080/", secret_file: ./secret}}}
+    SECRET_FILE=secret python examples/thumbnails.py 8080
+
+docs/EVENTS.md has the command that makes the bucket `photos` send its events here.
+
+An event may come twice or late. So this program takes it only as the hint to look at a photo, and
+makes the thumbnail fit what is there now. It answers when the work is done. If it fails or is down,
+the cluster sends the event again.
+"""
+
+from __future__ import annotations
+
+import hmac
+import io
+import json
+import os
+import sys
+import urllib.error
+import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import quote, unquote_plus
+
+from PIL import Image, ImageOps
+
+BUCKETS = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets"
+KEY = os.environ.get("DYNAMO_KEY")
+"""An access key as ID.SECRET, if the cluster asks for one."""
+
+SIZE = (256, 256)
+EVENT_BYTES_MAX = 1024 * 1024
+
+
+def request(method: str, path: str, body: bytes | None = None, kind: str = "") -> bytes | None:
+    """Return the body of a node's answer, or None for status 404. Raise `OSError` if it fails."""
+    headers = {"Authorization": f"Bearer {KEY}"} if KEY else {}
+    if kind:
+        headers["Content-Type"] = kind
+    try:
+        asked = urllib.request.Request(BUCKETS + path, body, headers, method=method)
+        with urllib.request.urlopen(asked, timeout=8) as answer:
+            return bytes(answer.read())
+    except urllib.error.HTTPError as error:
+        if error.status != 404:
+            raise
+        return None
+
+
+def shrink(photo: bytes) -> bytes | None:
+    """Return the thumbnail as JPEG, or None if the file is no picture."""
+    try:
+        picture = ImageOps.exif_transpose(Image.open(io.BytesIO(photo))).convert("RGB")
+    except (OSError, ValueError, Image.DecompressionBombError):
+        return None  # Another try would not help, so the event counts as done.
+    picture.thumbnail(SIZE)
+    small = io.BytesIO()
+    picture.save(small, "JPEG")
+    return small.getvalue()
+
+
+def update_thumbnail(key: str) -> None:
+    """Make or delete the thumbnail of a file."""
+    path = f"/objects/{quote(key, safe='')}"
+    photo = request("GET", f"/photos{path}")
+    small = shrink(photo) if photo else None
+    if small is None:
+        request("DELETE", f"/thumbnails{path}")
+    elif request("PUT", f"/thumbnails{path}", small, "image/jpeg") is None:
+        raise OSError("The bucket thumbnails is gone. Restart this program, which makes it.")
+
+
+class Events(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    timeout = 60
+    secret = b""
+
+    def do_POST(self) -> None:
+        length = self.headers.get("Content-Length", "")
+        body = self.rfile.read(min(int(length), EVENT_BYTES_MAX) if length.isdecimal() else 0)
+        signature = "sha256=" + hmac.digest(self.secret, body, "sha256").hex()
+        sent = self.headers.get("X-Dynamo-Signature", "")
+        if not hmac.compare_digest(signature.encode(), sent.encode()):
+            self.send_error(403, "The signature is wrong")
+            return
+        try:
+            for record in json.loads(body)["Records"]:
+                # Another bucket may use this webhook too.
+                if record["s3"]["bucket"]["name"] == "photos":
+                    update_thumbnail(unquote_plus(record["s3"]["object"]["key"]))
+        except OSError as error:
+            self.log_error("%s", error)
+            self.send_error(500)
+            return
+        self.send_response(204)
+        self.end_headers()
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2 or not sys.argv[1].isdecimal() or "SECRET_FILE" not in os.environ:
+        raise SystemExit("Start it so: SECRET_FILE=secret python examples/thumbnails.py 8080")
+    try:
+        Events.secret = Path(os.environ["SECRET_FILE"]).read_bytes().strip()
+        server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Events)
+        for bucket in ("/photos", "/thumbnails"):
+            if request("GET", bucket) is None:
+                request("PUT", bucket, b'{"conflicts": "latest"}', "application/json")
+    except OSError as error:
+        raise SystemExit(f"The webhook cannot start with the node {BUCKETS}: {error}") from None
+    print(f"Waiting for events on port {server.server_port}.", flush=True)
+    server.serve_forever()
