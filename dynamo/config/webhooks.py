@@ -79,7 +79,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
         return value
     if key == "ca":
         # Commands read the configuration too, and the modules for TLS take long to load.
-        from dynamo.delivery.outbound import read_authorities
+        from dynamo.delivery.trust import read_authorities
 
         text = (base / value).read_text(errors="replace")
         read_authorities(text)

@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
 
 from dynamo.api.browser_guard import only_members
+from dynamo.api.buckets.deliveries_api import delivery_readings
 from dynamo.api.metrics import Gauge, Metrics
 from dynamo.api.node_metrics import readings
 from dynamo.api.peer_api import PeerApi
@@ -64,6 +65,7 @@ from dynamo.node.client_ports import (
     within,
 )
 from dynamo.node.data_directory import check_directory, notice_copy
+from dynamo.node.deliveries import build_deliveries
 from dynamo.node.greeting import greet
 from dynamo.node.identity import NodeIdentity
 from dynamo.node.journal import Journal, follow_ring
@@ -190,6 +192,7 @@ class Node(Service):
             raise DynamoError(why) from None
         self._pauses.start()
         self.background.start()
+        self.deliveries.start()
         self.self_check.start()
         if self.config.node.process == 0:  # It speaks for the host, and has its secrets.
             greet(self.config, asks_for_keys=self.asks_for_keys)
@@ -223,6 +226,7 @@ class Node(Service):
         """Take no new clients, and wait for the requests in progress. A stop begins with this."""
         # A stream of events would last for the whole grace.
         self._feed.stop()
+        await self.deliveries.stop()
         self.changes.waiters.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)
 
@@ -490,6 +494,7 @@ class Node(Service):
         rng = random.Random(self._rng.randbytes(16))
         self.coordinator = build_coordinator(self._parts, rng, self.hybrid, self._sharing.clients)
         self.changes = build_changes(self._parts, self.coordinator)
+        self.deliveries = build_deliveries(self._parts, self.coordinator, self.changes)
 
     def _build_background(self) -> None:
         rng = random.Random(self._rng.randbytes(16))
@@ -511,6 +516,7 @@ class Node(Service):
             self._ending_certificates(),
             RoomWatch(self.room_store, self.coordinator.totals, self.buckets, self.node_state),
             build_processes(self._parts, self.identity),
+            self.deliveries,
         )
         layouts = self.view.layouts
         peer = PeerApi(
@@ -554,7 +560,7 @@ class Node(Service):
         )
         if self.config.listen.s3 is not None:
             rng = random.Random(self._rng.randbytes(16))
-            s3 = build_s3(self._parts, self.coordinator, gate, rng, self._aside)
+            s3 = build_s3(self._parts, self.coordinator, self.deliveries, gate, rng, self._aside)
         return client_sites(self.config, self._sharing, observers, gate, apis, s3)
 
     def _ending_certificates(self) -> dict[CertificateUse, FileCertificate | IssuedCertificate]:
@@ -636,6 +642,7 @@ class Node(Service):
         yield from readings(self.records, self.engine, self.chunks, self.view, *tasks)
         yield from self.self_check.readings()
         yield from self._sharing.readings()
+        yield from delivery_readings(self.deliveries)
 
     def _stored_bytes(self) -> int:
         return self.records.totals()[1]

@@ -41,6 +41,7 @@ from dynamo.core.problems.snapshot import (
 from dynamo.core.ring.hosts import by_host, host_of
 from dynamo.core.room import DAY_S, seconds_until_full
 from dynamo.core.swim.member import Liveness
+from dynamo.delivery.service import DeliveryService
 from dynamo.interfaces import Replica, RingChangeStatus
 from dynamo.log import make_logger, write_error
 from dynamo.node.background_tasks import BackgroundTasks
@@ -90,6 +91,7 @@ class SelfCheck:
 
     room: RoomWatch
     processes: OwnProcesses
+    deliveries: DeliveryService
 
     of_host: HostProblems = attrs.field(init=False)
     """The problems of all processes of this host."""
@@ -181,6 +183,8 @@ class SelfCheck:
         return attrs.evolve(
             look_at_members(self.view, self.defaults),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
+            deliveries=tuple(self.deliveries.troubled()),
+            now=self.deliveries.wall_ms() / 1000,
             unused_processes=self.view.why_fewer_processes(),
             api=str(self.identity.config.advertise.api),
             has_tls="clients" in self.certificates,

@@ -18,6 +18,7 @@ from dynamo.api.access.gate import Gate, find_file
 from dynamo.api.access.keys_api import KeysApi
 from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.api.buckets.changes_api import ChangesApi
+from dynamo.api.buckets.deliveries_api import DeliveriesApi
 from dynamo.api.buckets.restore_api import RestoreApi
 from dynamo.api.buckets.settings_api import SettingsApi
 from dynamo.api.buckets.versions_api import VersionsApi
@@ -57,6 +58,7 @@ from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.access.bucket_limits import BucketLimits
 from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.hybrid_clock import HybridClock
+from dynamo.delivery.service import DeliveryService
 from dynamo.feed.reading import FeedReader
 from dynamo.feed.responder import FeedResponder
 from dynamo.feed.waiting import Waiters
@@ -233,7 +235,12 @@ def build_keys(parts: NodeParts, coordinator: Coordinator) -> AccessKeys:
 
 
 def build_s3(
-    parts: NodeParts, coordinator: Coordinator, gate: Gate | None, rng: random.Random, aside: Run
+    parts: NodeParts,
+    coordinator: Coordinator,
+    deliveries: DeliveryService,
+    gate: Gate | None,
+    rng: random.Random,
+    aside: Run,
 ) -> Klein:
     """Return the web application of the S3 port. `aside` runs computations in another thread."""
     # Only a node with this port needs these modules, which take long to load.
@@ -244,7 +251,14 @@ def build_s3(
         return rng.randbytes(16).hex()
 
     names = frozenset(name.lower() for name in (*parts.config.host_names, "localhost"))
-    store = S3Store(coordinator, new_id, parts.buckets.access.keys, parts.agreed_clock, aside=aside)
+    store = S3Store(
+        coordinator,
+        new_id,
+        parts.buckets.access.keys,
+        parts.agreed_clock,
+        aside=aside,
+        deliveries=deliveries,
+    )
     return S3Api(store, gate, names, new_id).app
 
 
@@ -289,6 +303,7 @@ def build_apis(
         ObjectsApi(coordinator).app,
         VersionsApi(coordinator).app,
         ChangesApi(changes).app,
+        DeliveriesApi(coordinator, self_check.deliveries).app,
         RestoreApi(coordinator, agreed_clock).app,
         SettingsApi(coordinator).app,
         operating.app,

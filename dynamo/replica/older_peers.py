@@ -11,6 +11,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import PeerRefused
+from dynamo.wire.delivery_messages import DeliveriesRead
 from dynamo.wire.feed_messages import FeedLook, FeedRead, FeedWake
 from dynamo.wire.host_messages import HostQuestion
 from dynamo.wire.peer_messages import (
@@ -43,6 +44,7 @@ SINCE: dict[type[PeerRequest], int] = {
     FeedRead: HOSTS_AND_FEEDS,
     FeedLook: HOSTS_AND_FEEDS,
     FeedWake: HOSTS_AND_FEEDS,
+    DeliveriesRead: HOSTS_AND_FEEDS,
     HostQuestion: HOSTS_AND_FEEDS,
 }
 """The version that introduced each request that the first one does not have."""

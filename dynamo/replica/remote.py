@@ -27,6 +27,7 @@ from dynamo.wire import (
     peer_messages,
     proposal_messages,
 )
+from dynamo.wire.delivery_messages import DeliveriesRead
 from dynamo.wire.host_messages import HostQuestion
 from dynamo.wire.node_info import NodeInfo
 from dynamo.wire.peer_messages import PeerReply, PeerRequest
@@ -66,6 +67,7 @@ QUEUES: dict[type[PeerRequest], str] = {
     feed_messages.FeedRead: "feed",
     feed_messages.FeedLook: "feed",
     feed_messages.FeedWake: "feed",
+    DeliveriesRead: "pass",
     HostQuestion: "pass",
 }
 """The queue that each kind of request waits in."""

@@ -44,6 +44,7 @@ from dynamo.wire.control_messages import StampAnswer as StampAnswer
 from dynamo.wire.control_messages import StampQuestion as StampQuestion
 from dynamo.wire.control_messages import StampRead as StampRead
 from dynamo.wire.control_messages import StampReply as StampReply
+from dynamo.wire.delivery_messages import DeliveriesRead, DeliveriesReply
 from dynamo.wire.feed_messages import (
     FeedLook,
     FeedLookReply,
@@ -422,6 +423,7 @@ AnyOp = (
     | FeedRead
     | FeedLook
     | FeedWake
+    | DeliveriesRead
     | HostQuestion
 )
 AnyReply = (
@@ -449,6 +451,7 @@ AnyReply = (
     | FeedReadReply
     | FeedLookReply
     | FeedWakeReply
+    | DeliveriesReply
     | HostAnswer
     | ErrorReply
 )

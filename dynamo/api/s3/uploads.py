@@ -19,6 +19,8 @@ from dynamo.api.s3.store import WRITES, S3Store, etag_of, stored_meta, unsupport
 from dynamo.api.server.request_body import read_all
 from dynamo.coordinator.requests import ByteSource, Upload, WriteResult
 from dynamo.core.access.signature_v4 import FrameSigner
+from dynamo.core.delivery.webhooks import MADE_BY
+from dynamo.core.feed.listening import NOTIFICATION
 from dynamo.core.versions.conditions import Condition
 
 DEFAULT_TYPE = "binary/octet-stream"
@@ -70,6 +72,11 @@ def store_object(
     store: S3Store, call: S3Call, upload: Upload, notes: Mapping[str, str]
 ) -> Awaitable[WriteResult]:
     """Store an upload with these notes as the object that a call names."""
+    is_plain_put = call.method == "PUT" and b"x-amz-copy-source" not in call.fields
+    if not is_plain_put and call.known_bucket.properties.document(NOTIFICATION):
+        # The feed sees only what is stored, and a webhook may ask for one kind of event.
+        made_by = "Copy" if call.method == "PUT" else "Post"
+        upload = replace(upload, meta={**upload.meta, MADE_BY: made_by})
     return store.coordinator.put(
         call.bucket,
         call.key,
