@@ -6,6 +6,7 @@ import pytest
 
 from dynamo.core.feed.listening import KEEP_S
 from dynamo.core.versions.bucket import BucketProperties
+from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.record import EMPTY, make_draft
 from dynamo.errors import BadRequest, NotOffered, NotReady, PositionExpired
 from dynamo.feed.reading import LOOKED_MAX, SETTLE_S
@@ -221,7 +222,8 @@ def test_what_one_owner_has_is_written_back_before_it_is_reported(conflicts):
 def test_a_write_whose_node_died_before_it_told_anybody_is_reported():
     cluster = TestCluster(3)
     reader = Reader(cluster)
-    record = EMPTY.put(make_draft(write=b"w", size=0, etag="e"), actor="n9", stamp=1)
+    stamp = (cluster.wall_ms() + 1) << LOGICAL_BITS
+    record = EMPTY.put(make_draft(write=b"w", size=0, etag="e"), actor="n9", stamp=stamp)
     for key in "abcd":
         for name, node in cluster.nodes.items():
             cluster.wait(node.records.merge(bucket_id(cluster), (key + name).encode(), record))
@@ -308,7 +310,9 @@ def test_a_page_that_is_read_again_has_higher_orders_even_if_its_node_lags():
     reader = Reader(cluster)
     cluster.put("n1", "k", b"1")
     cluster.pass_time(1)
-    cluster.nodes["n1"].hybrid.observe(cluster.wall_ms(), (cluster.wall_ms() + 50_000) << 16)
+    cluster.nodes["n1"].hybrid.observe(
+        cluster.wall_ms(), (cluster.wall_ms() + 50_000) << LOGICAL_BITS
+    )
     reader.page("n1", goes_on=False)
     cluster.cut("n1")
     newer = cluster.put("n2", "k", b"2").version
