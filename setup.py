@@ -60,6 +60,8 @@ setup(
             "import-linter>=2.1",
             "mypy>=1.13",
             "mypy-zope>=1.0.8",
+            # The example that makes thumbnails needs it.
+            "pillow>=10",
             "ruff>=0.8",
             # It builds the package that a test installs.
             "setuptools>=70.1",

@@ -85,6 +85,8 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/buckets/<bucket>/deleted": frozenset(("read", "owner")),
     "POST /v1/buckets/<bucket>/restore": ANY_KEY,
     "GET /v1/buckets/<bucket>/settings": frozenset(("owner", "admin")),
+    "GET /v1/buckets/<bucket>/deliveries": frozenset(("owner", "admin")),
+    "GET /v1/deliveries": NOBODY_ELSE,
     "PUT /v1/buckets/<bucket>/settings": ANY_KEY,
     "GET /v1/buckets/<bucket>/keys": frozenset(("owner", "admin")),
     "PUT /v1/buckets/<bucket>/keys/<key_id>": frozenset(("owner", "admin")),

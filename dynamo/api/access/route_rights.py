@@ -19,6 +19,7 @@ Need = (
         "DeleteBucket",  # also the admin
         "DeleteObject",
         "ListBucketVersions",
+        "GetBucketNotification",  # also the admin
         "GetLifecycleConfiguration",  # also the admin
         "form",  # the handler checks, because the form has the names
         "identity",  # everybody, but a credential must be right
@@ -60,6 +61,7 @@ NEEDS: dict[tuple[str, str], Need] = {
     ("POST", "/v1/buckets/<bucket>/restore"): "any key",  # The body names the files.
     ("GET", "/v1/buckets/<bucket>/settings"): "GetLifecycleConfiguration",
     ("PUT", "/v1/buckets/<bucket>/settings"): "any key",  # The body names the settings.
+    ("GET", "/v1/buckets/<bucket>/deliveries"): "GetBucketNotification",
     ("GET", "/v1/buckets/<bucket>/keys"): "own bucket",
     ("PUT", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",
     ("DELETE", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",

@@ -29,7 +29,7 @@ from dynamo.api.s3.retention import lifecycle, object_lock, tagging, versioning
 from dynamo.api.s3.rights import acls, cors, forms, policies
 from dynamo.api.s3.rights.action_names import action_name
 from dynamo.api.s3.rights.owners import require_owner
-from dynamo.api.s3.settings import encryption_rule, missing_features
+from dynamo.api.s3.settings import encryption_rule, missing_features, notification
 from dynamo.api.s3.slow_answers import answer_in_time
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.xml import answer_error
@@ -135,6 +135,8 @@ OPERATIONS: dict[tuple[str, str, str], Operation] = {
     ("GET", "bucket", "encryption"): encryption_rule.get,
     ("PUT", "bucket", "encryption"): encryption_rule.put,
     ("DELETE", "bucket", "encryption"): encryption_rule.delete,
+    ("GET", "bucket", "notification"): notification.get,
+    ("PUT", "bucket", "notification"): notification.put,
     **{("GET", "bucket", name): missing_features.get for name in missing_features.READABLE},
     **{("PUT", "bucket", name): missing_features.put for name in missing_features.REPLACEABLE},
     **{("DELETE", "bucket", name): missing_features.delete for name in missing_features.REMOVABLE},

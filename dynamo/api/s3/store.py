@@ -16,7 +16,9 @@ from dynamo.coordinator.requests import ReadResult, RequestOptions
 from dynamo.core.access.entries import StoredKey
 from dynamo.core.versions.file_versions import NULL, is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.parts import etag_of as etag_of
 from dynamo.core.versions.record import Version
+from dynamo.delivery.service import DeliveryService
 from dynamo.errors import NoSuchFile
 from dynamo.storage.disk.worker_threads import Run, run_here
 
@@ -49,6 +51,9 @@ class S3Store:
     region: str = "us-east-1"
     aside: Run = run_here
     """Runs computations over large bodies in another thread."""
+
+    deliveries: DeliveryService | None = None
+    """None only in tests that use no webhook."""
 
     async def find(self, bucket: str, key: str, version_id: str = "") -> tuple[ReadResult, Version]:
         """Return the newest version of an object, or that with the id `version_id`.
@@ -88,15 +93,6 @@ def new_version_headers(version_id: str) -> list[tuple[bytes, bytes]]:
     There is none while versioning is suspended, as on AWS.
     """
     return [] if version_id == NULL else version_headers(version_id)
-
-
-def etag_of(etag: str) -> str:
-    """Return an ETag as S3 clients expect it, without quotes.
-
-    A file that was stored through `/v1` has no MD5. Its ETag ends in a hyphen and a number, so that
-    clients do not compare it with the content.
-    """
-    return etag if len(etag) == 32 or "-" in etag else f"{etag[:32]}-1"
 
 
 def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:

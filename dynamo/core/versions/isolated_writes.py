@@ -102,8 +102,8 @@ def move(
 
 
 def _is_file(key: bytes) -> bool:
-    """Return False if a key belongs to an unfinished upload."""
-    return upload_of(key.decode("utf-8", "replace")) is None
+    """Return False if a key belongs to an unfinished upload, or to the bucket itself."""
+    return not key.startswith(b"\0") and upload_of(key.decode("utf-8", "replace")) is None
 
 
 def _later(record: Record, bucket: Bucket, now_ms: int, *, missed: bool) -> list[Version]:

@@ -47,3 +47,12 @@ def parts_count(meta: str) -> int:
 def list_size(meta: str) -> int:
     """Return the length of the stored list in bytes. `meta` is the value of `PARTS_META`."""
     return int(meta.partition(" ")[2])
+
+
+def etag_of(etag: str) -> str:
+    """Return an ETag as S3 clients expect it, without quotes.
+
+    A file that was stored through `/v1` has no MD5. Its ETag ends in a hyphen and a number, so that
+    clients do not compare it with the content.
+    """
+    return etag if len(etag) == 32 or "-" in etag else f"{etag[:32]}-1"

@@ -275,6 +275,9 @@ class BucketTable:
     on_copies_changed: Callable[[bytes], object] = lambda bucket_id: None
     """Called with the bucket id as soon as the new number of copies is in force here."""
 
+    watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
+    """Called with each state that was merged, as soon as it is stored."""
+
     unstored: dict[str, Bucket] = attrs.field(factory=dict)
     """Newer states than those in `states`, which the disk has not taken yet (`hold`)."""
 
@@ -393,6 +396,8 @@ class BucketTable:
         def take(held: list[Bucket]) -> list[Bucket]:
             for bucket in held:
                 self._take(bucket)
+                for watcher in self.watchers:
+                    watcher(bucket)
             for bucket_id, before in grown.items():
                 self.spreading[bucket_id] = before
                 self.on_copies_changed(bucket_id)

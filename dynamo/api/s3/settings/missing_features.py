@@ -1,4 +1,4 @@
-"""Settings of buckets for features that this store does not have, such as notifications.
+"""Settings of buckets for features that this store does not have, such as logging.
 
 Programs read them to show or to copy a bucket. The answer is that nothing is set, which is true. A
 request that switches such a feature on gets status 501.
@@ -21,7 +21,6 @@ _S3_CONTROL = b"/v20180820/"
 _EMPTY = {
     "accelerate": ("AccelerateConfiguration", ""),
     "logging": ("BucketLoggingStatus", ""),
-    "notification": ("NotificationConfiguration", ""),
     "requestPayment": ("RequestPaymentConfiguration", element("Payer", "BucketOwner")),
 }
 """The root element and the content of each setting that always exists."""
@@ -46,7 +45,7 @@ READABLE = frozenset((*_EMPTY, *_LISTS, *_MISSING))
 REMOVABLE = frozenset(_MISSING)
 """The sub-resources that `delete` answers."""
 
-REPLACEABLE = frozenset(("logging", "notification", "requestPayment"))
+REPLACEABLE = frozenset(("logging", "requestPayment"))
 """The sub-resources that `put` answers."""
 
 
