@@ -334,6 +334,15 @@ def test_a_member_keeps_its_layout_while_its_disk_fails() -> None:
     settle(cluster, "n1", "n2", "n3", "n4")
 
 
+def test_a_member_that_cannot_store_layouts_does_not_propose_without_a_pause() -> None:
+    cluster = GossipCluster(7)
+    cluster.form("n1", "n2", "n3")
+    with patch.object(LayoutStore, "adopt", side_effect=OSError("no space left")) as adopt:
+        cluster.start("n2", "n1", node={"weight": 2.0})
+        cluster.pass_time(5)
+    assert 0 < adopt.call_count < 50
+
+
 def test_a_change_that_was_decided_but_not_adopted_is_completed() -> None:
     """n4 dies after most members have accepted it. The next proposal first completes that change,
     and n4 is a member when it is back."""

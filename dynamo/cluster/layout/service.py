@@ -582,7 +582,8 @@ class LayoutService:
 
     def _proposed(self, result: Any) -> Any:
         self._busy = False
-        self.check_soon()
+        if self._storing_since is None:  # With a full disk, the next try would fail at once too.
+            self.check_soon()
         return result
 
 
