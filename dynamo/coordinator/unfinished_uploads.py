@@ -14,10 +14,13 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 
+from blake3 import blake3
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ListEntry, RequestOptions, to_the_end
+from dynamo.coordinator.uploads import CHUNK_BYTES, StoredBody
+from dynamo.core.versions.record import Version
 from dynamo.core.versions.upload_names import list_key, marker, parts_prefix
 
 PARTS_MAX = 10_000
@@ -56,6 +59,25 @@ async def find_parts(
             break
         start = page.next
     return found
+
+
+def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
+    """Return the content of all parts, one after another, and their list, if any, behind it."""
+    full = [part for part in parts if part.size]
+    sizes = [stop - start for part in full for _, start, stop in part.spans(0, part.size)]
+    is_uniform = all(size == CHUNK_BYTES for size in sizes[:-1])
+    chunks = [digest for part in parts for digest in part.chunks]
+    if part_list:
+        chunks.append(blake3(part_list).digest())
+        sizes.append(len(part_list))
+    return StoredBody(
+        size=sum(part.size for part in parts),
+        etag="",
+        chunk_size=CHUNK_BYTES,
+        chunks=tuple(chunks),
+        sizes=() if is_uniform else tuple(sizes),
+        holders=holders,
+    )
 
 
 async def remove_upload(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> None:

@@ -6,7 +6,6 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from xml.etree import ElementTree
-from xml.parsers import expat
 from xml.sax.saxutils import escape
 
 from dynamo.api.access.credentials import WrongSignature
@@ -15,6 +14,7 @@ from dynamo.api.server.conditional import RangeNotSatisfiable
 from dynamo.api.server.errors import Answer, NotForS3, error_headers
 from dynamo.api.server.errors import answer_error as answer_in_json
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
+from dynamo.wire.xml_tree import read_tree
 
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 _UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
@@ -125,42 +125,19 @@ def parse(
     """Return the root element of a request's XML, without namespaces.
 
     Raise `S3Error` with the code `error` if it is no XML, has another root or too many elements, or
-    declares a document type. Such a declaration may have entities, which could expand to any size.
+    declares a document type.
     """
+    # An attribute has two quotes. The names of objects may have many other characters `=`.
+    quotes = data.count(b'"') + data.count(b"'")
+    if data.count(b"<") + min(data.count(b"="), quotes // 2) > marks_max:
+        raise S3Error(400, error, "The body has too many elements.")
     try:
-        # In another encoding than UTF-8, a declaration would not be found. UTF-16 has NULs.
-        said = data.decode("utf-8-sig")
-        if "<!DOCTYPE" in said or "\0" in said:
-            raise ValueError
-        # An attribute has two quotes. The names of objects may have many other characters `=`.
-        quotes = said.count('"') + said.count("'")
-        if said.count("<") + min(said.count("="), quotes // 2) > marks_max:
-            raise S3Error(400, error, "The body has too many elements.")
-        found = _build(said)
-    except (expat.ExpatError, ValueError):
+        found = read_tree(data)
+    except ValueError:
         raise S3Error(400, error, "The body is not valid XML.") from None
     if found.tag != root:
         raise S3Error(400, error, f"The body must be a {root} element.")
     return found
-
-
-def _build(said: str) -> ElementTree.Element:
-    """Return the root element of a document. Raise `ExpatError` if it is no XML.
-
-    `ElementTree.fromstring` would put the address of its namespace before the name of each element.
-    With an address of a megabyte, that takes minutes.
-    """
-    builder, parser = ElementTree.TreeBuilder(), expat.ParserCreate()
-
-    def start(name: str, attributes: Mapping[str, str]) -> None:
-        builder.start(name.rpartition(":")[2], {})
-
-    parser.buffer_text = True
-    parser.StartElementHandler = start
-    parser.EndElementHandler = builder.end
-    parser.CharacterDataHandler = builder.data
-    parser.Parse(said, True)
-    return builder.close()
 
 
 def child_text(parent: ElementTree.Element, name: str) -> str | None:

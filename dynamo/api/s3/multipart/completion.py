@@ -11,7 +11,6 @@ from typing import get_args
 from xml.etree import ElementTree
 
 import attrs
-from blake3 import blake3
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.reading.conditions import OF_WRITES
@@ -56,8 +55,7 @@ from dynamo.api.server.errors import Answer
 from dynamo.api.server.request_body import BufferedBody
 from dynamo.coordinator.requests import Attempt, Upload, WriteResult, to_the_end
 from dynamo.coordinator.secrets.encryption import default_key
-from dynamo.coordinator.unfinished_uploads import PARTS_MAX, gather, remove_upload
-from dynamo.coordinator.uploads import CHUNK_BYTES, StoredBody
+from dynamo.coordinator.unfinished_uploads import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.parts import PARTS_META, Part, encode_parts
 from dynamo.core.versions.record import RETRY_KEY_BYTES, Version
@@ -244,7 +242,7 @@ async def _make_object(
         upload.bucket,
         upload.key,
         Upload(
-            body=_join_contents(parts, data, members),
+            body=join_chunks(parts, data, members),
             content_type=upload.version.content_type,
             meta=meta,
             notes={note.name: note.text for note in upload.version.notes},
@@ -379,21 +377,6 @@ async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str]
         if (found.key, found.version.meta.get(UPLOAD_META)) == (call.key, call.query["uploadId"]):
             return found.version, found.id if versioning_of(bucket.properties) else ""
     return None
-
-
-def _join_contents(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
-    """Return the content of all parts, one after another, and the list of the parts behind it."""
-    full = [part for part in parts if part.size]
-    sizes = [stop - start for part in full for _, start, stop in part.spans(0, part.size)]
-    is_uniform = all(size == CHUNK_BYTES for size in sizes[:-1])
-    return StoredBody(
-        size=sum(part.size for part in parts),
-        etag="",
-        chunk_size=CHUNK_BYTES,
-        chunks=(*(digest for part in parts for digest in part.chunks), blake3(part_list).digest()),
-        sizes=() if is_uniform else (*sizes, len(part_list)),
-        holders=holders,
-    )
 
 
 def _joint_etag(etags: list[str]) -> str:
