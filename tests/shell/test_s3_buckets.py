@@ -129,7 +129,6 @@ def test_settings_of_missing_features_are_absent_and_cannot_be_made(node: Node) 
     path = node.make()
     for setting, code in (
         ("website", "NoSuchWebsiteConfiguration"),
-        ("replication", "ReplicationConfigurationNotFoundError"),
         ("inventory&id=a", "NoSuchConfiguration"),
     ):
         assert node.ask("GET", f"{path}?{setting}").error == (404, code)

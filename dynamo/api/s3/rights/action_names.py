@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dynamo.core.access.s3_actions import OF_VERSIONS
+from dynamo.core.delivery.offers import RESOURCE
 
 _CONFIGURATIONS = {
     "accelerate": ("GetAccelerateConfiguration", "PutAccelerateConfiguration"),
@@ -41,6 +42,8 @@ _NAMES = {
     ("GET", "bucket", ""): "ListBucket",
     ("POST", "bucket", ""): "PutObject",
     ("POST", "bucket", "delete"): "DeleteObject",
+    ("GET", "bucket", RESOURCE): "HeadBucket",
+    ("POST", "bucket", RESOURCE): "PutObject",
     ("GET", "bucket", "location"): "GetBucketLocation",
     ("GET", "bucket", "policyStatus"): "GetBucketPolicyStatus",
     ("GET", "bucket", "uploads"): "ListBucketMultipartUploads",

@@ -1,0 +1,1 @@
+"""The operations for mirrors: their configuration, and the offers of other clusters."""

@@ -1,0 +1,262 @@
+"""Makes the copies in any S3 store match their originals: look there, read here, write, look again.
+
+Such a store gives a copy a time of its own, so an older state could overwrite a newer one. Three
+things prevent that. The copy is looked at before the original is read. A write has the condition
+that the copy is still the same. And afterwards the original is read again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from html import escape
+
+import attrs
+
+from dynamo.coordinator.secrets.encryption import key_kind
+from dynamo.coordinator.unfinished_uploads import gather
+from dynamo.core.delivery.version_plan import FOREIGN, MARKER, plan_versions
+from dynamo.core.retention.tags import TAGS, tags_of
+from dynamo.core.versions.file_versions import NULL, is_delete_marker
+from dynamo.delivery.connection import TargetAnswer
+from dynamo.delivery.copying.originals import (
+    VERSIONS_MAX,
+    Difference,
+    Mismatch,
+    Original,
+    Originals,
+    Task,
+    Wanted,
+)
+from dynamo.delivery.copying.remote_bucket import (
+    Listed,
+    RemoteBucket,
+    StoreRefused,
+    etag_in,
+    make_payload,
+    xml_in,
+)
+from dynamo.delivery.copying.uploading import LABEL, META, Uploader, headers_of, label_of
+from dynamo.delivery.targets import DeliveryFailed
+from dynamo.errors import DynamoError
+
+ROUNDS_MAX = 4
+"""Times that a file is written in a row. If it still differs, it waits for its next turn."""
+
+LABELS_MAX = 10_000
+"""Labels of versions that a mirror remembers."""
+
+AT_ONCE = 8
+"""Files of one page that are verified at the same time."""
+
+CUSTOMER_KEY = (
+    "The file is encrypted under a key that its owner keeps (SSE-C). Only another cluster of this "
+    "store can take such a file."
+)
+
+Labels = dict[tuple[str, str], str]
+"""The labels of copies, by the key and the id that they have in the other store."""
+
+
+@attrs.define(eq=False)
+class Matching:
+    """One look at some files of a mirror."""
+
+    originals: Originals
+    uploader: Uploader
+    labels: Labels
+    copies_versions: bool
+    """True if both buckets keep versions. Otherwise only the current one is copied."""
+
+    copies_deletes: bool
+    task: Task
+
+    @property
+    def _target(self) -> RemoteBucket:
+        return self.uploader.target
+
+    async def copy(self, files: Sequence[Wanted]) -> dict[str, Mismatch]:
+        """Bring the copies of these files up to date, or compare them. Return what differed."""
+        found: list[Mismatch | None] = []
+        for at in range(0, len(files), AT_ONCE):
+            found += await gather(map(self._copy_one, files[at : at + AT_ONCE]))
+        return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
+
+    async def _copy_one(self, wanted: Wanted) -> Mismatch | None:
+        if ".." in wanted.key.split("/"):
+            why = "The name has a part `..`, by which some stores would leave the bucket."
+            return Mismatch("failed", reason=why) if await self._is_there(wanted) else None
+        first: Difference | None = None
+        try:
+            for _ in range(ROUNDS_MAX):
+                match = self._match_versions if self.copies_versions else self._match_current
+                difference, is_done = await match(wanted)
+                first = first or difference
+                if is_done or self.task == "compare":
+                    return first and Mismatch(first, is_mended=self.task != "compare")
+        except DynamoError as error:
+            if isinstance(error, DeliveryFailed) and error.is_down:
+                raise
+            return Mismatch("failed", reason=str(error))
+        return Mismatch("failed", reason="The file or its copy has changed each time it was sent.")
+
+    async def _is_there(self, wanted: Wanted) -> bool:
+        return await self._read_current(wanted) is not None
+
+    async def _read_current(self, wanted: Wanted) -> Original | None:
+        """Return the current version of a file, or None."""
+        live = [state for state in await self.originals.read(wanted) if not state.version.deleted]
+        return live[-1] if live and not is_delete_marker(live[-1].version) else None
+
+    async def _match_current(self, wanted: Wanted) -> tuple[Difference | None, bool]:
+        """Make the copy like the current version. Return how it differed, and True if it is now."""
+        key, ask = wanted.key, self._target.ask
+        head = await ask("HEAD", key, accept=(404,))
+        original, has_copy = await self._read_current(wanted), head.status != 404
+        if original is None:
+            await self.uploader.give_up(key)
+            if not (has_copy and self.copies_deletes):
+                return None, True
+        elif has_copy and _is_copy_of(original, head):
+            return await self._match_tags(original, {}), True
+        elif key_kind(original.version) == "customer":
+            raise DeliveryFailed(CUSTOMER_KEY)
+        difference: Difference = "different" if has_copy else "missing"
+        difference = "extra" if original is None else difference
+        if self.task == "compare":
+            return difference, False
+        etag = head.headers.get(b"etag", b"*")
+        condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
+        try:
+            if original is None:
+                await self.uploader.as_far_as_known(partial(ask, "DELETE", key), condition)
+            elif not (loaded := await self.originals.load(original)).version.deleted:
+                await self.uploader.put(self.originals, loaded, condition, is_labelled=False)
+        except StoreRefused as error:
+            if error.store_code == "NoSuchKey" or error.status in (409, 412):
+                return difference, False
+            raise
+        return difference, _summary(await self._read_current(wanted)) == _summary(original)
+
+    async def _match_versions(self, wanted: Wanted) -> tuple[Difference | None, bool]:
+        """Make the versions there like those here. The result is that of `_match_current`."""
+        key, there = wanted.key, await self._list_versions(wanted.key)
+        if key.endswith("/") and [each.id for each in there] == [NULL]:
+            return await self._match_current(wanted)  # Some stores keep no versions of folders.
+        labels = [await self._label_there(each) for each in there]
+        live = [state for state in await self.originals.read(wanted) if not state.version.deleted]
+        here = [state for state in live if key_kind(state.version) != "customer"]
+        by_label = {_label(state): state for state in here}
+        plan = plan_versions(
+            [_label(state) for state in here],
+            labels,
+            copies_deletes=self.copies_deletes,
+            fills_past=self.task != "follow",
+        )
+        if not (plan.added or plan.removed):
+            changed = [
+                await self._match_tags(by_label[label], {"versionId": each.id})
+                for each, label in zip(there, labels, strict=True)
+                if label in by_label and label != MARKER
+            ]
+            if len(here) < len(live):
+                raise DeliveryFailed(CUSTOMER_KEY)
+            return next(filter(None, changed), None), True
+        if self.task != "compare":
+            for label in plan.added:
+                await self._add_version(key, None if label == MARKER else by_label[label])
+            for at in plan.removed:
+                await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
+        return "different" if here and there else "missing" if here else "extra", False
+
+    async def _add_version(self, key: str, original: Original | None) -> None:
+        """Put a version on top of those there. None stands for a delete marker."""
+        if original is None:
+            await self._target.ask("DELETE", key)
+            return
+        loaded = await self.originals.load(original)
+        if not loaded.version.deleted and _label(loaded) == _label(original):
+            answer = await self.uploader.put(self.originals, loaded, {}, is_labelled=True)
+            version_id = answer.headers.get(b"x-amz-version-id", b"").decode("latin-1")
+            self._remember(key, version_id, label_of(loaded))
+
+    async def _list_versions(self, key: str) -> list[Listed]:
+        """Return the versions of a file there, the oldest first."""
+        found: list[Listed] = []
+        has_more = True
+        while has_more:
+            after = (key, found[-1].id) if found else ("", "")
+            page, has_more = await self._target.list_page(key, after, with_versions=True)
+            found += [each for each in page if each.key == key]
+            has_more = has_more and all(each.key == key for each in page)
+            if len(found) > VERSIONS_MAX:
+                raise DeliveryFailed(f"The copy has more than {VERSIONS_MAX} versions.")
+        # Some stores list the delete markers apart from the other versions.
+        found.reverse()
+        return sorted(found, key=lambda each: (each.is_latest, each.modified))
+
+    async def _label_there(self, copy: Listed) -> str:
+        if copy.is_marker:
+            return MARKER
+        label = self.labels.get((copy.key, copy.id))
+        if label is None:
+            head = await self._target.ask("HEAD", copy.key, {"versionId": copy.id})
+            label = head.headers.get(LABEL, b"").decode("latin-1")
+            label = FOREIGN if label == MARKER else label
+            self._remember(copy.key, copy.id, label)
+        return label
+
+    def _remember(self, key: str, version_id: str, label: str) -> None:
+        if version_id and version_id != NULL:  # The version `null` can be replaced.
+            if len(self.labels) >= LABELS_MAX:
+                del self.labels[next(iter(self.labels))]
+            self.labels[key, version_id] = label
+
+    async def _match_tags(self, original: Original, query: dict[str, str]) -> Difference | None:
+        """Give a copy the tags of its original. Return "different" if it had others."""
+        note = next((note for note in original.version.notes if note.name == TAGS), None)
+        # A label names the version, so such a copy has got the first tags with its content.
+        if self.task == "follow" and query and (note is None or not note.stamp):
+            return None
+        key, query, tags = original.key, {**query, "tagging": ""}, tags_of(original.version)
+        answer = await self._target.ask("GET", key, query, accept=(403, 404, 405, 501))
+        if answer.status != 200:
+            if tags and answer.status == 403:
+                raise StoreRefused(answer)
+            return None
+        listed = xml_in(answer).iter("Tag")
+        if {tag.findtext("Key"): tag.findtext("Value") for tag in listed} == tags:
+            return None
+        if self.task != "compare" and not tags:
+            await self._target.ask("DELETE", key, query)
+        elif self.task != "compare":
+            pairs = "".join(
+                f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
+                for name, value in tags.items()
+            )
+            body = make_payload(f"<Tagging><TagSet>{pairs}</TagSet></Tagging>".encode())
+            await self._target.ask("PUT", key, query, body=body)
+        return "different"
+
+
+def _label(original: Original) -> str:
+    return MARKER if is_delete_marker(original.version) else label_of(original)
+
+
+def _summary(original: Original | None) -> object:
+    return original and (label_of(original), tags_of(original.version))
+
+
+def _is_copy_of(original: Original, head: TargetAnswer) -> bool:
+    """Return True if the answer to a HEAD describes a copy of this version, tags aside."""
+    version, there = original.version, head.headers
+    if there.get(LABEL) == label_of(original).encode():
+        return there.get(b"content-length", b"%d" % version.size) == b"%d" % version.size
+    here = headers_of(version)
+    names = {name for name in there if name.startswith(META) or name in _STORED} - {LABEL}
+    is_alike = all(here.get(name) == there.get(name) for name in names | here.keys())
+    return is_alike and etag_in(head) == version.etag
+
+
+_STORED = (b"cache-control", b"content-encoding", b"content-language", b"expires")
+"""Headers of HTTP that a copy has only if its original has. Some stores add a disposition."""

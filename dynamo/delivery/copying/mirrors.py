@@ -1,0 +1,105 @@
+"""The mirrors of all buckets, as the followers of the feed and the APIs see them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+
+import attrs
+import msgspec
+
+from dynamo.coordinator.coordinator import Coordinator
+from dynamo.core.delivery.deliveries import Delivery, Kind
+from dynamo.core.delivery.mirrors import MirrorRule, Remote, mirrors_of
+from dynamo.core.feed.changes import EVERYTHING
+from dynamo.core.versions.bucket import Bucket
+from dynamo.delivery.copying.copier import Copier
+from dynamo.delivery.copying.remote_bucket import RemoteBucket
+from dynamo.delivery.copying.remotes import Remotes
+from dynamo.delivery.outbound import Outbound
+from dynamo.delivery.targets import DeliveryFailed
+
+AT_ONCE = 8
+"""Files, or batches of small ones, that a member sends to one remote at the same time."""
+
+TIMEOUT_S = 30.0
+"""Seconds for which a remote may be silent."""
+
+COPIERS_MAX = 64
+"""Copiers that are kept, so that the follower and a verification share one bandwidth."""
+
+
+@attrs.define(eq=False)
+class Mirrors:
+    """The part of a node that copies buckets to remotes. This is a `TargetKind`."""
+
+    coordinator: Coordinator
+    outbound: Outbound
+    remotes: Remotes = attrs.field(init=False)
+    _copiers: dict[tuple[bytes, str, Remote], Copier] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.remotes = Remotes(self.coordinator.buckets, self.coordinator.encryption.sealing)
+
+    @property
+    def kind(self) -> Kind:
+        return "copy"
+
+    @property
+    def at_once(self) -> Mapping[str, int]:
+        """Return the names of the remotes, each with the number of calls that may run at once."""
+        return dict.fromkeys(self.remotes.all(), AT_ONCE)
+
+    def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
+        """Yield the delivery of each mirror of a bucket that is switched on."""
+        for mirror in mirrors_of(bucket.properties):
+            if mirror.is_enabled:
+                yield self.delivery_of(bucket, mirror)
+
+    def delivery_of(self, bucket: Bucket, mirror: MirrorRule) -> Delivery:
+        """Return the delivery of a mirror."""
+        remote = self.remotes.all().get(mirror.remote)
+        is_allowed = remote is None or remote.is_for(bucket, mirror.bucket)
+        return Delivery(
+            kind="copy",
+            # A remote that is not for this mirror is no better than one that does not exist.
+            target=mirror.remote if is_allowed else f"{mirror.remote} (not allowed)",
+            id=mirror.delivery_id("" if remote is None else remote.url),
+            start=EVERYTHING,
+            created_ms=mirror.begun_ms,
+            prefix=mirror.prefix,
+            with_minor=True,
+            rules=blake2b(msgspec.msgpack.encode(remote), digest_size=8).hexdigest(),
+        )
+
+    def make_sender(self, bucket: Bucket, delivery: Delivery) -> Copier:
+        """Return the copier of a delivery."""
+        for mirror in mirrors_of(bucket.properties):
+            if self.delivery_of(bucket, mirror).id == delivery.id:
+                return self.find_copier(bucket, mirror)
+        raise DeliveryFailed("The mirror was changed.", is_down=True)
+
+    def find_copier(self, bucket: Bucket, mirror: MirrorRule) -> Copier:
+        """Return the copier of a mirror. Raise `DeliveryFailed` if its remote is gone."""
+        remote = self.remotes.all().get(mirror.remote)
+        if remote is None or not remote.is_for(bucket, mirror.bucket):
+            why = f"No operator has allowed the remote {mirror.remote!r} for this mirror."
+            raise DeliveryFailed(why, is_down=True)
+        name = (bucket.bucket_id, mirror.delivery_id(remote.url), remote)
+        if name not in self._copiers:
+            if len(self._copiers) >= COPIERS_MAX:
+                del self._copiers[next(iter(self._copiers))]
+            target = self.open_bucket(remote, mirror.bucket)
+            self._copiers[name] = Copier(self.coordinator, bucket, mirror, target)
+        return self._copiers[name]
+
+    def open_bucket(self, remote: Remote, name: str) -> RemoteBucket:
+        """Return a bucket at a remote. Raise `ValueError` if its URL or `ca` is not valid."""
+        return RemoteBucket(
+            client=self.outbound.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
+            remote=remote,
+            find_secret=self.remotes.secret_of,
+            name=name,
+            clock=self.outbound.reactor,
+            wall_ms=self.coordinator.writer.wall_ms,
+        )

@@ -1,0 +1,77 @@
+"""The remotes of a cluster. All members replicate them, as they do access keys."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import msgspec
+
+from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.coordinator.secrets.sealing_key import SealingKeys
+from dynamo.core.delivery.mirrors import REMOTE_MARK, Remote
+from dynamo.core.ring.hosts import hosts_of
+from dynamo.core.versions.bucket import BucketProperties
+from dynamo.errors import NoSuchBucket, NotOffered, NotReady
+from dynamo.storage.state.node_state import BucketTable
+from dynamo.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.wire.sealed_secret import NONCE_BYTES, seal, unseal
+
+_remote = msgspec.msgpack.Decoder(Remote)
+
+
+def read_remotes(table: BucketTable) -> dict[str, Remote]:
+    """Return the remotes that a node knows, sorted by name."""
+    entries = [state for name, state in table.states.items() if name.startswith(REMOTE_MARK)]
+    return {
+        entry.name.removeprefix(REMOTE_MARK): _remote.decode(entry.properties.entry)
+        for entry in sorted(entries, key=lambda entry: entry.name)
+        if entry.is_there
+    }
+
+
+@attrs.define(eq=False)
+class Remotes:
+    """The part of a node that stores and finds remotes."""
+
+    buckets: BucketCoordinator
+    sealing: SealingKeys
+    _all: tuple[str, dict[str, Remote]] = ("", {})
+    """The digest of the table of buckets, and the remotes that it had then."""
+
+    def all(self) -> dict[str, Remote]:
+        """Return the remotes by name."""
+        table = self.buckets.buckets
+        if self._all[0] != table.digest():
+            self._all = table.digest(), read_remotes(table)
+        return self._all[1]
+
+    async def with_secret(self, remote: Remote, secret: str) -> Remote:
+        """Return a remote with the secret of its key, which no other address can use."""
+        if not secret:
+            return remote
+        nonce = self.sealing.random_bytes(NONCE_BYTES)
+        sealed = seal(await self.sealing.make(), remote.url, secret, nonce)
+        return msgspec.structs.replace(remote, secret=sealed)
+
+    def secret_of(self, remote: Remote) -> str:
+        """Return the secret of a remote's key. Raise `NotReady` if this node cannot decrypt it."""
+        if not remote.secret:
+            return ""
+        for key in self.sealing.all():
+            if (secret := unseal(key, remote.url, remote.secret)) is not None:
+                return secret
+        raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
+
+    async def store(self, name: str, remote: Remote) -> None:
+        """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
+        if older := self.buckets.view.protocol.members_before(HOSTS_AND_FEEDS):
+            hosts = ", ".join(hosts_of(older))
+            raise NotOffered(f"Mirrors need release 0.3 or later on all nodes. Upgrade {hosts}.")
+        content = BucketProperties(entry=msgspec.msgpack.encode(remote))
+        await self.buckets.make(REMOTE_MARK + name, content, change=True)
+
+    async def remove(self, name: str) -> None:
+        """Forget a remote, if there is one with this name. Raises `QuorumNotMet`."""
+        with suppress(NoSuchBucket):
+            await self.buckets.delete(REMOTE_MARK + name)

@@ -1,0 +1,205 @@
+"""Stores one version in any S3 store, with the requests that all S3 clients send."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from html import escape
+from itertools import accumulate, pairwise
+from urllib.parse import quote, urlencode
+
+import attrs
+
+from dynamo.coordinator.secrets.encryption import key_kind
+from dynamo.core.retention.tags import tags_of
+from dynamo.core.versions.file_versions import NULL
+from dynamo.core.versions.parts import PARTS_META
+from dynamo.core.versions.record import Version
+from dynamo.delivery.connection import TargetAnswer
+from dynamo.delivery.copying.originals import Original, Originals
+from dynamo.delivery.copying.remote_bucket import (
+    HELD_BYTES_MAX,
+    Headers,
+    Payload,
+    RemoteBucket,
+    StoreRefused,
+    etag_in,
+    make_payload,
+    piece_bytes,
+    read_payload,
+    xml_in,
+)
+from dynamo.delivery.targets import DeliveryFailed
+
+META = b"x-amz-meta-"
+LABEL = META + b"dynamo-original"
+"""The metadata that names the original of a copy, where the ETag cannot."""
+
+PUT_BYTES_MAX = 5 * 1024**3
+"""Size of the largest body that AWS takes in one request."""
+
+UNFINISHED_MAX = 100
+"""Interrupted uploads that a mirror remembers, so that it can go on with them."""
+
+_MD5 = re.compile("[0-9a-f]{32}")
+_TAGS = b"x-amz-tagging"
+_ENCRYPTION = b"x-amz-server-side-encryption"
+_SPARE = (b"x-amz-bucket-object-lock-enabled", _TAGS, b"if-match", b"if-none-match")
+"""The headers that a mirror can do without, the least needed last."""
+
+
+@attrs.define
+class _Unfinished:
+    """An upload in parts."""
+
+    label: str
+    id: str
+    etags: list[str] = attrs.field(factory=list)
+
+
+@attrs.define(eq=False)
+class Uploader:
+    """Sends versions to one bucket, and learns what its store cannot do."""
+
+    target: RemoteBucket
+    lacks: set[bytes] = attrs.field(factory=set)
+    """The names of the headers that the store has refused as not implemented."""
+
+    has_other_etags: bool = False
+    """True if the store's ETags are no MD5, as under SSE-KMS."""
+
+    _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
+
+    async def put(
+        self, originals: Originals, original: Original, condition: Headers, *, is_labelled: bool
+    ) -> TargetAnswer:
+        """Store a version that was loaded, if the condition holds or the store knows none."""
+        version, key = original.version, original.key
+        headers = headers_of(version)
+        has_md5 = bool(_MD5.fullmatch(version.etag)) and version.size <= PUT_BYTES_MAX
+        if is_labelled or self.has_other_etags or not (has_md5 and _are_simple(headers)):
+            headers[LABEL] = label_of(original).encode()
+        if tags := tags_of(version):
+            headers[_TAGS] = urlencode(tags, quote_via=quote).encode()
+        if key_kind(version):
+            headers[_ENCRYPTION] = b"AES256"
+        if PARTS_META in version.meta or (version.size > HELD_BYTES_MAX and not has_md5):
+            return await self._put_in_parts(originals, original, headers, condition)
+        body = await _read(originals, original, 0, version.size)
+        ask = partial(self.target.ask, "PUT", key, body=body)
+        answer = await self.as_far_as_known(ask, {**headers, **condition})
+        if not _has_arrived(answer, body):
+            self.has_other_etags = True
+            if LABEL not in headers:
+                return await self.put(originals, original, {}, is_labelled=True)
+        return answer
+
+    async def _put_in_parts(
+        self, originals: Originals, original: Original, headers: Headers, condition: Headers
+    ) -> TargetAnswer:
+        """Store a version in the parts in which it came, so that it keeps its ETag."""
+        key, size = original.key, original.version.size
+        assert original.found is not None
+        parts = await originals.coordinator.parts(original.found, original.version)
+        ends = [*accumulate(part.size for part in parts)]
+        spans = list(pairwise([0, *ends] if ends else [*range(0, size, piece_bytes(size)), size]))
+        upload = await self._begin(key, label_of(original), headers)
+        query = {"uploadId": upload.id}
+        try:
+            for start, stop in spans[len(upload.etags) :]:
+                body = await _read(originals, original, start, stop)
+                answer = await self.target.put_part(key, upload.id, len(upload.etags) + 1, body)
+                _has_arrived(answer, body)
+                upload.etags.append(etag_in(answer))
+            listed = "".join(
+                f'<Part><PartNumber>{n}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
+                for n, etag in enumerate(upload.etags, 1)
+            )
+            text = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>"
+            ask = partial(self.target.ask, "POST", key, query, body=make_payload(text.encode()))
+            answer = await self.as_far_as_known(ask, condition)
+            xml_in(answer)
+        except StoreRefused as error:
+            if error.status < 500 and not error.is_down:
+                await self.give_up(key)
+            raise
+        self._unfinished.pop(key, None)
+        return answer
+
+    async def _begin(self, key: str, label: str, headers: Headers) -> _Unfinished:
+        """Return the upload of a version, which an earlier try may have begun."""
+        upload = self._unfinished.get(key)
+        if upload is not None and upload.label == label:
+            return upload
+        await self.give_up(key)
+        if len(self._unfinished) >= UNFINISHED_MAX:
+            await self.give_up(next(iter(self._unfinished)))
+        ask = partial(self.target.ask, "POST", key, {"uploads": ""})
+        upload_id = xml_in(await self.as_far_as_known(ask, headers)).findtext("UploadId", "")
+        upload = self._unfinished[key] = _Unfinished(label, upload_id)
+        return upload
+
+    async def give_up(self, key: str) -> None:
+        """Abort the interrupted upload of a file, if there is one."""
+        upload = self._unfinished.pop(key, None)
+        if upload is not None:
+            with suppress(DeliveryFailed):
+                await self.target.ask("DELETE", key, {"uploadId": upload.id})
+
+    async def as_far_as_known(
+        self, ask: Callable[..., Awaitable[TargetAnswer]], headers: Headers
+    ) -> TargetAnswer:
+        """Send a request, and again without its condition or its tags if the store lacks them."""
+        sent = {name: value for name, value in headers.items() if name not in self.lacks}
+        spare = [name for name in _SPARE if name in sent]
+        while True:
+            try:
+                answer = await ask(headers=sent)
+            except StoreRefused as error:
+                if error.status != 501 or not spare:
+                    if _ENCRYPTION in sent and error.status in (400, 500, 501):
+                        why = "The file is encrypted, so that store has to offer SSE-S3."
+                        raise DeliveryFailed(f"{error} {why}") from None
+                    raise
+                del sent[spare.pop()]
+            else:
+                self.lacks |= headers.keys() - sent.keys()
+                return answer
+
+
+def label_of(original: Original) -> str:
+    """Return the text that names a version among all that its file has ever had."""
+    version = original.version
+    return f"{version.stamp:x}-{version.etag[:8]}" if original.id == NULL else original.id
+
+
+def headers_of(version: Version) -> dict[bytes, bytes]:
+    """Return the headers with the type and the metadata of a version."""
+    texts = {b"content-type": version.content_type or "binary/octet-stream"}
+    for name, text in version.meta.items():
+        if not name.startswith("::"):
+            texts[name[1:].encode() if name.startswith(":") else META + name.encode()] = text
+    texts.pop(LABEL, None)
+    return {name: re.sub("[\r\n\0]", " ", text).encode() for name, text in texts.items()}
+
+
+def _are_simple(headers: Headers) -> bool:
+    """Return True if any store gives these headers back as they are."""
+    return all(re.fullmatch(rb"[!-~]+( [!-~]+)*", value) for value in headers.values())
+
+
+def _has_arrived(answer: TargetAnswer, body: Payload) -> bool:
+    """Return True if the ETag proves that a body has arrived whole, False if it proves nothing.
+
+    Raise `DeliveryFailed` if it proves the opposite. Most stores check the digests themselves.
+    """
+    etag = etag_in(answer).lower()
+    if etag != body.md5.hex() and _MD5.fullmatch(etag) and _ENCRYPTION not in answer.headers:
+        raise DeliveryFailed("The other store has received other bytes than those that were sent.")
+    return etag == body.md5.hex()
+
+
+async def _read(originals: Originals, original: Original, start: int, stop: int) -> Payload:
+    return await read_payload(partial(originals.stream, original, start, stop), stop - start)
