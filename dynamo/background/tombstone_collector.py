@@ -29,8 +29,10 @@ from twisted.internet.task import deferLater
 
 from dynamo.background.outcomes import all_results
 from dynamo.core.commit_watermarks import MessageOrigin
+from dynamo.core.delivery.offers import is_copied_delete
 from dynamo.core.feed.copies import last_stamp
 from dynamo.core.feed.entries import file_of
+from dynamo.core.feed.listening import KEEP_S
 from dynamo.core.repair.merkle import fingerprint
 from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
@@ -181,6 +183,7 @@ class TombstoneCollector:
         now_ms, kept_ms = int(self.wall_clock() * 1000), self.kept_ms(bucket_id)
         if tombstone.newest_repeatable() > (now_ms - RETRIED_MS) << LOGICAL_BITS:
             return True
+        kept_ms = kept_ms or int(KEEP_S * 1000) * is_copied_delete(tombstone)
         is_young = last_stamp(tombstone) > (now_ms - kept_ms) << LOGICAL_BITS
         return bool(kept_ms and is_young and file_of(key))
 

@@ -23,7 +23,7 @@ from dynamo.cli.node_list import is_loopback
 FILE_BYTES_MAX = 1024 * 1024
 REPLACED = ".replaced"
 
-_FOR_ADMIN = ("cluster", "problems", "events", "repair", "background", "keys", "room")
+_FOR_ADMIN = ("cluster", "problems", "events", "repair", "background", "keys", "room", "remotes")
 """Words after `/v1/` in the paths for which a node wants the admin token."""
 
 

@@ -14,14 +14,18 @@ from dynamo.cli.verb_names import no_such_verb
 SECTIONS = {
     "Look": ("status", "doctor", "watch", "where"),
     "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
+    "Second site": ("mirror", "remote"),
     "Access": ("login", "key"),
     "Nodes": ("init", "invite", "expand", "ring", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
 
-SETUP = ("init", "invite", "expand", "demo")
-"""The verbs that are in `dynamo.cli.setup` instead."""
+PACKAGES = {
+    **dict.fromkeys(("init", "invite", "expand", "demo"), "setup"),
+    **dict.fromkeys(("mirror", "remote"), "mirrors"),
+}
+"""The verbs that are in another package instead, such as `dynamo.cli.setup`."""
 
 
 class VerbGroup(click.Group):
@@ -33,7 +37,7 @@ class VerbGroup(click.Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in self.list_commands(ctx):
             return None
-        package = "setup" if name in SETUP else "verbs"
+        package = PACKAGES.get(name, "verbs")
         verb: click.Command = import_module(f"dynamo.cli.{package}.{name}").command
         return verb
 

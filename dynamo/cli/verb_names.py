@@ -14,7 +14,6 @@ _SIMILAR = {
     "get": "cp",
     "list": "ls",
     "mb": "bucket make",
-    "mirror": "cp",
     "put": "cp",
     "rb": "bucket rm",
     "sync": "cp",

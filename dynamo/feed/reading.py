@@ -190,7 +190,7 @@ class FeedReader:
         coordinator, asked_ms = self.coordinator, self.coordinator.writer.wall_ms()
         news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
-        page = PageWork(position, news, set(members), limit)
+        page = PageWork(position, news, set(members), limit, with_minor=scope.with_minor)
         is_late = position.since_ms < asked_ms - self.keep_ms
         if is_late and page.strangers:
             days = spoken_time(self.keep_ms / 1000)

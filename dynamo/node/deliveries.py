@@ -9,6 +9,7 @@ from functools import partial
 from dynamo.config import Address, Config
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.core.feed.changes import Feed
+from dynamo.delivery.copying.mirrors import Mirrors
 from dynamo.delivery.outbound import Outbound
 from dynamo.delivery.service import DeliveryService
 from dynamo.delivery.webhooks import Webhooks
@@ -22,6 +23,7 @@ def build_deliveries(parts: NodeParts, coordinator: Coordinator, feed: Feed) -> 
     outbound = Outbound(parts.reactor, partial(list_own_ports, parts.config, parts.view))
     service = DeliveryService(coordinator, feed, outbound, parts.wall_ms, events.keep_seconds)
     service.add_kind(Webhooks(events.webhooks, outbound))
+    service.add_kind(Mirrors(coordinator, outbound))
     parts.local.handlers.update(service.handlers())
     return service
 

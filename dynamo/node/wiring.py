@@ -19,6 +19,7 @@ from dynamo.api.access.keys_api import KeysApi
 from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.api.buckets.changes_api import ChangesApi
 from dynamo.api.buckets.deliveries_api import DeliveriesApi
+from dynamo.api.buckets.mirrors_api import MirrorsApi
 from dynamo.api.buckets.restore_api import RestoreApi
 from dynamo.api.buckets.settings_api import SettingsApi
 from dynamo.api.buckets.versions_api import VersionsApi
@@ -304,6 +305,7 @@ def build_apis(
         VersionsApi(coordinator).app,
         ChangesApi(changes).app,
         DeliveriesApi(coordinator, self_check.deliveries).app,
+        MirrorsApi(self_check.deliveries).app,
         RestoreApi(coordinator, agreed_clock).app,
         SettingsApi(coordinator).app,
         operating.app,

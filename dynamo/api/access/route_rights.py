@@ -21,6 +21,7 @@ Need = (
         "ListBucketVersions",
         "GetBucketNotification",  # also the admin
         "GetLifecycleConfiguration",  # also the admin
+        "PutReplicationConfiguration",  # also the admin
         "form",  # the handler checks, because the form has the names
         "identity",  # everybody, but a credential must be right
     ]
@@ -62,6 +63,10 @@ NEEDS: dict[tuple[str, str], Need] = {
     ("GET", "/v1/buckets/<bucket>/settings"): "GetLifecycleConfiguration",
     ("PUT", "/v1/buckets/<bucket>/settings"): "any key",  # The body names the settings.
     ("GET", "/v1/buckets/<bucket>/deliveries"): "GetBucketNotification",
+    ("GET", "/v1/mirrors"): "any key",
+    ("POST", "/v1/buckets/<bucket>/mirrors"): "PutReplicationConfiguration",
+    ("DELETE", "/v1/buckets/<bucket>/mirrors/<mirror_id>"): "PutReplicationConfiguration",
+    ("POST", "/v1/buckets/<bucket>/mirrors/<mirror_id>/verify"): "PutReplicationConfiguration",
     ("GET", "/v1/buckets/<bucket>/keys"): "own bucket",
     ("PUT", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",
     ("DELETE", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",

@@ -24,6 +24,7 @@ from dynamo.api.s3 import (
 )
 from dynamo.api.s3.call import S3Call, read_call
 from dynamo.api.s3.errors import S3Error, code_of
+from dynamo.api.s3.mirrors import offers, replication
 from dynamo.api.s3.multipart import completion, listings, parts
 from dynamo.api.s3.retention import lifecycle, object_lock, tagging, versioning
 from dynamo.api.s3.rights import acls, cors, forms, policies
@@ -39,6 +40,7 @@ from dynamo.api.server.site import ApiRoutes
 from dynamo.core.access.s3_actions import ACTIONS
 from dynamo.core.access.signature_v2 import require_covered
 from dynamo.core.access.signature_v4 import signed_in_query
+from dynamo.core.delivery.offers import RESOURCE
 from dynamo.errors import NoSuchBucket
 from dynamo.log import make_logger
 
@@ -55,6 +57,7 @@ SUB_RESOURCES = frozenset(
         "cors",
         "default-storage-class",
         "delete",
+        RESOURCE,
         "encryption",
         "intelligent-tiering",
         "inventory",
@@ -140,6 +143,11 @@ OPERATIONS: dict[tuple[str, str, str], Operation] = {
     **{("GET", "bucket", name): missing_features.get for name in missing_features.READABLE},
     **{("PUT", "bucket", name): missing_features.put for name in missing_features.REPLACEABLE},
     **{("DELETE", "bucket", name): missing_features.delete for name in missing_features.REMOVABLE},
+    ("GET", "bucket", "replication"): replication.get,
+    ("PUT", "bucket", "replication"): replication.put,
+    ("DELETE", "bucket", "replication"): replication.delete,
+    ("GET", "bucket", RESOURCE): offers.get,
+    ("POST", "bucket", RESOURCE): offers.post,
     ("PUT", "object", ""): objects.put,
     ("GET", "object", ""): objects.get,
     ("HEAD", "object", ""): objects.get,

@@ -65,8 +65,16 @@ class PageWork:
     """
 
     def __init__(
-        self, position: Position, news: Mapping[str, MemberNews], members: Set[str], limit: int
+        self,
+        position: Position,
+        news: Mapping[str, MemberNews],
+        members: Set[str],
+        limit: int,
+        *,
+        with_minor: bool = False,
     ) -> None:
+        # A deleted file may have older versions, which a reader of minor changes wants.
+        self._skips_deleted = not with_minor
         self._before, self._news, self._members, self._room = position, news, members, limit
         self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
         """The logs that go on at the reader's position."""
@@ -159,7 +167,7 @@ class PageWork:
     def _report(self, step: _Step, state: FileState | None) -> bool:
         """Count a step as done. Return False if the page has no room for its file."""
         is_first = step.member == _PASS and self._before.is_first_pass
-        if state is not None and not (is_first and state.is_deleted):
+        if state is not None and not (is_first and state.is_deleted and self._skips_deleted):
             known = self.reports.get(step.file)
             if known is None and not self._room:
                 return False

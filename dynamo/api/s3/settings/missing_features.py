@@ -33,10 +33,7 @@ _LISTS = {
 }
 """The root element of each list of settings. A setting in such a list has an id."""
 
-_MISSING = {
-    "replication": "ReplicationConfigurationNotFoundError",
-    "website": "NoSuchWebsiteConfiguration",
-}
+_MISSING = {"website": "NoSuchWebsiteConfiguration"}
 """The error for each setting that does not exist."""
 
 READABLE = frozenset((*_EMPTY, *_LISTS, *_MISSING))

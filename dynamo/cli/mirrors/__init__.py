@@ -1,0 +1,1 @@
+"""The verbs that copy buckets to other stores."""
