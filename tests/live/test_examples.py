@@ -57,6 +57,25 @@ async def test_the_shopping_cart_merges_siblings(tmp_path: Path) -> None:
 
 
 @pytest_twisted.ensureDeferred
+async def test_the_follower_goes_on_where_it_was(tmp_path, monkeypatch):
+    async def follow(bucket):
+        return await deferToThread(run_example, "follow.py", cluster["n1"].url, bucket, "0")
+
+    monkeypatch.chdir(tmp_path)
+    cluster = Cluster(tmp_path, ["n1"], seeds=[])
+    try:
+        await cluster.start()
+        assert "no bucket named 'carts'" in await follow("carts")
+        await cluster.ask("n1", "PUT", "/v1/buckets/carts")
+        await cluster.ask("n1", "PUT", CART, b"[]")
+        assert await follow("carts") == 'stored "alice"'
+        await cluster.ask("n1", "DELETE", CART)
+        assert await follow("carts") == 'deleted "alice"'
+    finally:
+        await cluster.close()
+
+
+@pytest_twisted.ensureDeferred
 async def test_the_log_and_the_lock_serve_several_programs_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
