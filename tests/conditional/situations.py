@@ -13,7 +13,7 @@ import attrs
 
 from dynamo.coordinator.requests import RequestOptions
 from dynamo.coordinator.versioning.version_changes import change_notes
-from dynamo.core.versions.record import REPLACED_MAX, RETRIED_MS
+from dynamo.core.versions.record import REPLACED_IF_DECIDED_MAX, REPLACED_MAX, RETRIED_MS
 from tests.conditional.stage import STEP_S, Stage
 from tests.shell.test_ownership_transfer import transfer
 
@@ -412,13 +412,22 @@ def version_reaches_one_owner_and_is_replaced(stage):
     stage.read("z")
 
 
-@situation(a=503, **{f"n{number}": 200 for number in range(REPLACED_MAX + 1)})
-def request_is_forgotten_before_its_retry(stage):
+def repeat_after_others(stage, count):
+    stage.step_s = 0.2  # The retry comes within a minute.
     stage.create("x", "a")
-    names = ["a", *(f"n{number}" for number in range(REPLACED_MAX + 1))]
-    for old, new in pairwise(names):
+    for old, new in pairwise(["a", *(f"n{number}" for number in range(count))]):
         stage.replace("y", old, new)
     stage.repeat("z", "a")
+
+
+@situation(a=200, **{f"n{n}": 200 for n in range(REPLACED_MAX + 1)}, versionings=("",))
+def request_for_a_busy_file_is_repeated(stage):
+    repeat_after_others(stage, REPLACED_MAX + 1)
+
+
+@situation(a=503, **{f"n{n}": 200 for n in range(REPLACED_IF_DECIDED_MAX + 1)})
+def request_is_forgotten_before_its_retry(stage):
+    repeat_after_others(stage, REPLACED_IF_DECIDED_MAX + 1)
 
 
 # Writing back.

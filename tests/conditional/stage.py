@@ -77,7 +77,7 @@ class Stage:
         self.cluster = cluster = TestCluster(7, partitions=8, conflicts="latest", quorum="strict")
         cluster.found(*cluster.names)
         self.key, self.names = self._cast()
-        self.waiting = []
+        self.waiting, self.step_s = [], STEP_S
         self._reach = {}
         self._calls = {}
         self._statuses = {}
@@ -183,7 +183,7 @@ class Stage:
         self._statuses[name] = None
         self.cluster.begin(self._await_answer(self._calls[name], work))
         if wait:
-            self.cluster.pass_time(STEP_S)
+            self.cluster.pass_time(self.step_s)
 
     async def _await_answer(self, call, work):
         try:

@@ -224,7 +224,7 @@ MUTANTS = (
         "forgotten-try-refused",
         "A repeated request gets 412 although the record may have forgotten that it was stored.",
         "request_is_forgotten_before_its_retry",
-        Edit(f"{RECORD}:Record.may_have_forgotten", "return len(stamps)", "return 0"),
+        Edit(f"{RECORD}:Record.may_have_forgotten", "made > stamp for", "False for"),
     ),
     # Writing back.
     _without(

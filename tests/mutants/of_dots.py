@@ -146,7 +146,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.core.versions.record:_record",
-                "_newest(gone) if gone else {}",
+                "_newest(gone, most) if gone else {}",
                 "{}",
             ),
         ),

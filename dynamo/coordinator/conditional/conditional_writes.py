@@ -29,10 +29,17 @@ from dynamo.core.versions.conditions import Condition, Refusal, earlier_refusal
 from dynamo.core.versions.file_versions import FileVersion, make_delete_marker, versioning_of
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.proposals import Proposal
-from dynamo.core.versions.record import Context, Record, Version, make_draft
+from dynamo.core.versions.record import (
+    REPLACED_IF_DECIDED_MAX,
+    REPLACED_MAX,
+    Context,
+    Record,
+    Version,
+    make_draft,
+)
 from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, PreconditionFailed
 from dynamo.replica.key_locks import KeyLocks
-from dynamo.wire.protocol import CONDITIONAL_WRITES
+from dynamo.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
 
 PAUSE_S = (0.002, 0.1)
 """Shortest and longest pause after a lost round. The pause is random, and doubles each time."""
@@ -175,6 +182,11 @@ class ConditionalWriter:
             await deferLater(writer.clock, self.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
         raise NotReady("Too many clients write this file at the same time. Try again.")
 
+    def _remembered(self) -> int:
+        """Return how many replaced conditional writes of a file all members remember."""
+        is_new = self.writer.replication.view.protocol.all_speak(HOSTS_AND_FEEDS)
+        return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
+
     async def _go_on(self, request: _Request, one: Round) -> WriteResult:
         """End a request in a round that a majority has promised."""
         order, known = request.order, one.known
@@ -188,7 +200,7 @@ class ConditionalWriter:
             await self._confirm(one)
             raise _error(refusal, bucket, order.key)
         may_have_proposal = request.has_proposed or order.may_be_repeated
-        if may_have_proposal and known.may_have_forgotten(request.began):
+        if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
             raise NotReady(
                 "The file was written so often since this request began that nobody knows if the "
                 "request was among these writes. Read the file before you write it again."

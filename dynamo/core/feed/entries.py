@@ -11,8 +11,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.core.versions.file_versions import VERSION_MARK
-from dynamo.core.versions.proposals import DECIDED
-from dynamo.core.versions.record import Record
+from dynamo.core.versions.record import DECIDED, Record
 
 NUMBERS_A_MS = 1000
 

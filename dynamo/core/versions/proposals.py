@@ -24,14 +24,11 @@ from dynamo.core.versions.file_versions import (
     id_behind,
     record_key,
 )
-from dynamo.core.versions.record import EMPTY, Position, Record, Version
+from dynamo.core.versions.record import DECIDED, EMPTY, Position, Record, Version
 
 ACTOR = "if/version"
 """The actor of all conditional versions. Their counter is the ballot under which they were first
 proposed. No node can have this name, and no two proposals for a file have the same ballot."""
-
-DECIDED = "if/decided"
-"""The entry of a context that has the ballot of the last decision."""
 
 BALLOT_STEP = 2
 """All ballots are even. That leaves a place between a version and its conditional successor for the

@@ -67,6 +67,13 @@ REPLACED_MAX = 32
 """Number of replaced writes with retry keys that a record remembers. The oldest are forgotten
 first. As many refused requests are remembered besides."""
 
+DECIDED = "if/decided"
+"""The entry of a context that has the ballot of the last conditional write."""
+
+REPLACED_IF_DECIDED_MAX = 128
+"""The number in place of `REPLACED_MAX` for a file that has had a conditional write. So the retry
+of such a write gets a certain answer even if the file is a lease that is renewed every second."""
+
 REFUSAL_BYTES = 10
 """Length of the id of a request whose condition did not hold
 (`dynamo.core.versions.conditions`)."""
@@ -315,10 +322,13 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         """
         return write in self.replaced or any(v.write == write for v in self.versions)
 
-    def may_have_forgotten(self, stamp: int) -> bool:
-        """Return True if so many writes came after `stamp` that one of them may be forgotten."""
+    def may_have_forgotten(self, stamp: int, remembered: int = REPLACED_MAX) -> bool:
+        """Return True if so many writes came after `stamp` that one of them may be forgotten.
+
+        `remembered` is the number of the newest writes that all nodes have kept.
+        """
         stamps = [made for write, made in self.replaced.items() if len(write) != REFUSAL_BYTES]
-        return len(stamps) >= REPLACED_MAX and min(stamps) > stamp
+        return sum(made > stamp for made in stamps) >= remembered
 
     def newest_repeatable(self) -> int:
         """Return the highest stamp of the writes with retry keys that this record knows, or 0.
@@ -600,20 +610,19 @@ def _record(
             gone.pop(version.write, None)
     else:
         versions = [v for v in versions if v.write not in gone]
-    return Record(context, tuple(versions), _newest(gone) if gone else {})
+    most = REPLACED_IF_DECIDED_MAX if DECIDED in context else REPLACED_MAX
+    return Record(context, tuple(versions), _newest(gone, most) if gone else {})
 
 
-def _newest(replaced: dict[bytes, int]) -> dict[bytes, int]:
-    """Return the replaced writes that are new enough to be remembered."""
+def _newest(replaced: dict[bytes, int], most: int) -> dict[bytes, int]:
+    """Return the replaced writes that are new enough to be remembered, `most` stored ones."""
     # Equal stamps are ordered by id, so that all replicas forget the same writes.
     found = sorted(replaced.items(), key=lambda item: (item[1], item[0]))
     if len(found) > REPLACED_MAX:
         # Refused requests must not take the room of stored ones.
         refused = [item for item in found if len(item[0]) == REFUSAL_BYTES]
-        forgotten = (
-            refused[:-REPLACED_MAX]
-            + [item for item in found if len(item[0]) != REFUSAL_BYTES][:-REPLACED_MAX]
-        )
+        stored = [item for item in found if len(item[0]) != REFUSAL_BYTES]
+        forgotten = {*refused[:-REPLACED_MAX], *stored[:-most]}
         found = [item for item in found if item not in forgotten]
     oldest = found[-1][1] - (RETRIED_MS << LOGICAL_BITS)
     return dict(sorted(item for item in found if item[1] >= oldest))

@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-from dynamo.core.versions.proposals import DECIDED
-from dynamo.core.versions.record import EMPTY, Context, Record, Version, make_draft
+from dynamo.core.versions.record import DECIDED, EMPTY, Context, Record, Version, make_draft
 from dynamo.core.versions.size_limits import check_growth
 from dynamo.errors import Corrupt
 from dynamo.storage.disk.chunks import Chunks
