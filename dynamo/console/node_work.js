@@ -17,6 +17,7 @@ const WORDS = {
   proposals: "End unfinished conditional writes",
   reaper: "Free the room of deleted buckets",
   lifecycle: "Delete what has expired",
+  feeds: "Forget old changes of buckets",
   sweep: "Delete data that no file uses",
   census: "Count files",
   packing: "Make room in memory for more files",

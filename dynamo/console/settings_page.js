@@ -116,10 +116,10 @@ const encryption = ({encryption: isOn}) => setting(
     : "New files are only encrypted if the program that writes them asks for it."));
 
 const copies = ({n, conflicts}) => setting(
-  {name: "Copies", term: "Replication", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
+  {name: "Copies", term: "In this cluster", state: n ? `${n === 1 ? "One copy" : `${n} copies`} of each file` : "As in the cluster's settings", isOn: n, open: change.copies},
   explained(`If two clients write a file at once, ${conflicts === "latest" ? "the newest version counts" : "both versions stay until somebody chooses"}.`));
 
 function deliveries({name}) {
   const list = deliveriesOf(name);
-  return list ? setting({name: "Sent elsewhere", term: "Notifications, mirrors", state: "Its changes are sent on", isOn: true}, list) : nothing;
+  return list ? setting({name: "Sent elsewhere", term: "Notifications, replication", state: "Its changes are sent on", isOn: true}, list) : nothing;
 }

@@ -37,6 +37,7 @@ def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() ->
         (CURRENT, []),
         (UNKNOWN, []),
         (replace(FAILING, failing_since_ms=(NOW - 2) * 1000), []),
+        (replace(FAILING, refused=1, waiting=1, has_more=False), ["webhook_refuses"]),
         (UNSERVED, ["webhook_unserved"]),
         (REFUSING, ["mirror_refuses"]),
         (replace(REFUSING, refused=0, behind_s=600.0), ["mirror_behind"]),

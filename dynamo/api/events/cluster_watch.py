@@ -4,7 +4,7 @@ Each look compares the members, the ring, the traffic and the problems with what
 and puts the differences into a log of events. It costs little if few members have changed.
 
 Members report their numbers, such as the size of their data, only if asked. So each look also asks
-one of them.
+those of one host.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dynamo.api.problems_api import Problems, problems_json
 from dynamo.cluster.membership import Membership
 from dynamo.core.events.event_log import EventLog
 from dynamo.core.problems.snapshot import Partitions
-from dynamo.core.ring.hosts import host_of
+from dynamo.core.ring.hosts import by_host, host_of
 from dynamo.interfaces import MemberStatus
 from dynamo.wire.node_info import NodeInfo
 
@@ -55,8 +55,8 @@ class ClusterWatch:
     _layout: tuple[Any, ...] = ()
     """The `order` of the layout that was in use when the members were compared."""
 
-    _to_ask: list[str] = attrs.field(factory=list)
-    """Members that are still to be asked in this round."""
+    _to_ask: list[tuple[str, ...]] = attrs.field(factory=list)
+    """The processes of each host that is still to be asked in this round."""
 
     _next_round: float = 0.0
 
@@ -110,11 +110,13 @@ class ClusterWatch:
         return set(map(host_of, gone))
 
     def _ask_next(self) -> None:
-        """Ask one member for its numbers. The next look tells what it has answered."""
+        """Ask one host for its numbers. The next look tells what it has answered."""
         now, peers = self.clock.seconds(), self.view.peers
         if not self._to_ask and now >= self._next_round:
             self._next_round = now + ROUND_S
-            self._to_ask = [name for name, known in peers.by_name.items() if known.is_running]
-        known = peers.by_name.get(self._to_ask.pop()) if self._to_ask else None
-        if known is not None and known.is_running:
-            peers.handshake(known)
+            running = (name for name, known in peers.by_name.items() if known.is_running)
+            self._to_ask = list(by_host(running).values())
+        for name in self._to_ask.pop() if self._to_ask else ():
+            known = peers.by_name.get(name)
+            if known is not None and known.is_running:
+                peers.handshake(known)

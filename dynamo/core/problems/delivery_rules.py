@@ -25,7 +25,7 @@ NOUNS = {"webhook": "webhook", "copy": "mirror"}
 
 _CHECK = {
     "webhook": "Start the receiver, or correct its URL under events.webhooks.",
-    "copy": "Check that the other store is up, and that it accepts the key of this remote.",
+    "copy": "Check that the other store is up, and that it accepts the mirror's key.",
 }
 _ALLOW = {
     "webhook": "Add it under events.webhooks on the nodes and restart them, or take it out of the "
@@ -46,10 +46,10 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
         return seen.now - time_ms / 1000
 
     rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Callable[[Statuses], Words]]] = {
-        "fails": (lambda d: d.state == "failing" and age_s(d.failing_since_ms) >= FAILS_S, _fails),
+        "fails": (lambda d: _is(d, "failing") and age_s(d.failing_since_ms) >= FAILS_S, _fails),
         "unserved": (lambda d: d.state == "unserved", _unserved),
         "refuses": (lambda d: d.refused > 0, _refuses),
-        "behind": (lambda d: d.state == "sending" and d.behind_s >= BEHIND_S, _behind),
+        "behind": (lambda d: _is(d, "sending") and d.behind_s >= BEHIND_S, _behind),
         "gap": (lambda d: d.gap_ms > 0 and age_s(d.gap_ms) < GAP_S, _gap),
     }
     for code, (applies, describe) in rules.items():
@@ -61,6 +61,12 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
             severity: Severity = "note" if code == "behind" else "warn"
             says = f"The {noun} {target} {says}."
             yield Problem(f"{noun}_{code}", severity, target, says, means, (Remedy(remedy),))
+
+
+def _is(delivery: DeliveryStatus, state: str) -> bool:
+    """Return True if a delivery has a state, and not only because of the files that are refused."""
+    only_refused = 0 < delivery.waiting <= delivery.refused and not delivery.has_more
+    return delivery.state == state and not only_refused
 
 
 def _fails(found: Statuses) -> Words:
