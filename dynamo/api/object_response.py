@@ -243,8 +243,12 @@ def context_token(coordinator: Coordinator, found: ReadResult) -> str:
 
 def timestamp(wall_ms: int) -> str:
     """Format milliseconds since the epoch as RFC 3339 in UTC, with milliseconds."""
-    second = datetime.fromtimestamp(wall_ms // 1000, UTC).replace(tzinfo=None)
-    return f"{second.isoformat()}.{wall_ms % 1000:03d}Z"
+    return f"{_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
+
+
+@lru_cache(maxsize=64)
+def _second(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat()
 
 
 def http_date(seconds: int) -> str:

@@ -41,8 +41,11 @@ from dynamo.wire.peer_messages import PeerReply
 from dynamo.wire.protocol import HOSTS_AND_FEEDS
 
 SETTLE_S = 0.1
-"""Seconds that a change gets to reach all its owners before it is looked at. Under load, this also
-makes the pages full."""
+"""Seconds that a change gets to reach all its owners before it is looked at."""
+
+BUSY_FILES, BUSY_SETTLE_S = 10, 0.4
+"""The same for a reader that waits, if more files than these have changed. Its next page is then
+fuller, and so costs less for each change."""
 
 LOOKED_MAX = 128
 """Files that are looked at in one exchange, so that the members serve their clients in between."""
@@ -195,8 +198,7 @@ class FeedReader:
         if is_late and page.strangers:
             days = spoken_time(self.keep_ms / 1000)
             raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
-        if page.youngest_ms is not None and page.youngest_ms < SETTLE_S * 1000:
-            await self._sleep(SETTLE_S - max(page.youngest_ms, 0) / 1000)
+        await self._settle(page, is_waiting)
         first = self._take_orders(position, news, limit)
         stamp = (first + limit) << ORDER_SHIFT
         looker = Looker(coordinator, bucket, scope, page, set(news), stamp, is_late)
@@ -211,6 +213,13 @@ class FeedReader:
         is_heard = all(n in news for n in members if is_there(coordinator.view, n))
         changes = _changes_of(page, bucket, first, asked_ms)
         return _Outcome(changes, behind, has_more, is_heard and not page.is_held_up)
+
+    async def _settle(self, page: PageWork, is_waiting: bool) -> None:
+        """Wait until the youngest entry of a page is old enough."""
+        age_ms = page.youngest_ms
+        settle_s = BUSY_SETTLE_S if is_waiting and len(page.holders) > BUSY_FILES else SETTLE_S
+        if age_ms is not None and age_ms < settle_s * 1000:
+            await self._sleep(settle_s - max(age_ms, 0) / 1000)
 
     def _take_orders(self, position: Position, news: Mapping[str, MemberNews], count: int) -> int:
         """Return the first of `count` orders above all that any node has given before."""

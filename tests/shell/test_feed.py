@@ -11,6 +11,7 @@ from dynamo.core.versions.record import EMPTY, make_draft
 from dynamo.errors import BadRequest, NotOffered, NotReady, PositionExpired
 from dynamo.feed.reading import LOOKED_MAX, SETTLE_S
 from dynamo.storage.feeds import logs
+from dynamo.storage.records.row_keys import SEGMENT
 from dynamo.storage.state.store_format import format_of
 from dynamo.wire.feed_messages import FeedRead
 from dynamo.wire.peer_messages import Scan
@@ -318,6 +319,13 @@ def test_a_page_that_is_read_again_has_higher_orders_even_if_its_node_lags():
     newer = cluster.put("n2", "k", b"2").version
     reader.news("n2")
     assert reader.files == {"k": newer.etag}
+
+
+@pytest.mark.parametrize("more", (-30, -3, -2, -1, 0, 1))
+def test_versions_of_long_names_are_found(more):
+    bucket, key = VersionedBucket(), "k" * (SEGMENT + more)
+    reader, made = Reader(bucket.cluster), bucket.put(key, b"1")
+    assert [(change.key, change.version_id) for change in reader.page()] == [(key, made)]
 
 
 def test_versions_markers_and_restored_versions_are_reported():

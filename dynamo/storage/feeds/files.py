@@ -25,6 +25,8 @@ def read_file(view: View, bucket_id: bytes, file: bytes) -> FileRecords:
 def newest_versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[str, Record], ...]:
     """Return the newest versions of a file, up to the current one or `VERSIONS_MAX`."""
     start = file + VERSIONS
+    if not row_keys.has_prefix(view, RECORDS, bucket_id, start):
+        return ()
 
     def records() -> Iterator[tuple[str, Record]]:
         for key, _ in islice(row_keys.walk(view, RECORDS, bucket_id, start), VERSIONS_MAX):

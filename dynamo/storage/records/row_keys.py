@@ -43,6 +43,12 @@ def mark(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
     return base + key
 
 
+def has_prefix(view: View, table: str, base: bytes, prefix: bytes) -> bool:
+    """Return True if a key under `base` begins with `prefix`. This is quicker than `walk`."""
+    start = row(base, prefix)
+    return next(view.keys(table, start), b"").startswith(start)
+
+
 def walk(view: View, table: str, base: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys under `base` from `start` on, in byte order, with the values of their rows."""
     if len(start) > SEGMENT:
