@@ -321,7 +321,7 @@ def test_a_page_that_is_read_again_has_higher_orders_even_if_its_node_lags():
     assert reader.files == {"k": newer.etag}
 
 
-@pytest.mark.parametrize("more", (-30, -3, -2, -1, 0, 1))
+@pytest.mark.parametrize("more", [-30, -3, -2, -1, 0, 1])
 def test_versions_of_long_names_are_found(more):
     bucket, key = VersionedBucket(), "k" * (SEGMENT + more)
     reader, made = Reader(bucket.cluster), bucket.put(key, b"1")
