@@ -205,6 +205,18 @@ def test_the_bandwidth_is_limited_and_an_interrupted_file_goes_on(differing, mon
     assert 7.8 < begun[1][1] - begun[0][1] < 8.5
 
 
+def test_a_large_file_holds_up_no_change_of_a_small_one():
+    here, there = make_sites(1, 1)
+    here.mirror_to(there, limit=100_000)
+    settle(here)
+    here.put("small", b"old")
+    here.put("large", body_of(2 * MIB))
+    here.cluster.pass_time(2)
+    here.put("small", b"new")
+    here.cluster.pass_time(2)
+    assert (there.get("small").body, there.get("large").status) == (b"new", 404)
+
+
 def test_a_file_that_is_replaced_while_it_is_sent_leaves_no_upload(differing):
     here, there = make_sites(1, 1)
     put_in_parts(here, "large", [5 * MIB, 5 * MIB])

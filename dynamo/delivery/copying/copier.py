@@ -12,7 +12,7 @@ from twisted.internet.defer import DeferredLock
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.secrets.encryption import default_key
 from dynamo.core.delivery.mirrors import MirrorRule, note_site
-from dynamo.core.delivery.offers import RESOURCE, Greeting
+from dynamo.core.delivery.offers import BODY_BYTES_MAX, RESOURCE, Greeting
 from dynamo.core.feed.changes import Change
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import Bucket
@@ -167,6 +167,11 @@ class Copier:
     def batch_max(self) -> int:
         """Return the most changes that `send` takes."""
         return BATCH_MAX if self._abilities and self._abilities.greeting else 1
+
+    @property
+    def alone_above(self) -> int:
+        """Return the size of the largest file that is sent together with others."""
+        return BODY_BYTES_MAX
 
     def is_wanted(self, change: Change) -> bool:
         """Return True, because even after a delete older versions may have to be copied."""

@@ -6,7 +6,7 @@ import base64
 import hashlib
 import re
 from collections.abc import AsyncGenerator, Callable, Container, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 from urllib.parse import quote, unquote_plus, urlencode
@@ -146,8 +146,8 @@ class RemoteBucket:
             fields[b"content-md5"] = base64.b64encode(body.md5)
         if self.remote.key_id:
             fields = self._signed(RequestLine(method.encode(), path, asked, fields))
-        async with aclosing(self._paced(body)) as pieces:
-            is_quick = not (self.remote.bytes_per_s and body.size)
+        pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
+        try:
             answer = await self.client.request(
                 method.encode(),
                 path + b"?" + asked if asked else path,
@@ -156,6 +156,9 @@ class RemoteBucket:
                 length=body.size,
                 answer_bytes_max=ANSWER_BYTES_MAX,
             )
+        finally:
+            with suppress(RuntimeError):  # The connection still reads it, and will end it.
+                await pieces.aclose()
         if answer.status >= 300 and answer.status not in accept:
             raise StoreRefused(answer)
         if answer.is_cut:
