@@ -257,7 +257,7 @@ class Follower:
         if self._is_stopped:
             return False
         now = self._clock.seconds()
-        changes = self._backlog.take(now, self._sender.batch_max)
+        changes = self._backlog.take(now, self._sender.batch_max, self._sender.alone_above)
         if changes:
             sending = Deferred.fromCoroutine(self._sender.send(changes))
             self._work[sending] = None

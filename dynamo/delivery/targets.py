@@ -35,6 +35,10 @@ class ChangeSender(Protocol):
     def batch_max(self) -> int:
         """Return the most changes that `send` takes."""
 
+    @property
+    def alone_above(self) -> float:
+        """Return the size in bytes above which a file takes so long that it is sent alone."""
+
     def is_wanted(self, change: Change) -> bool:
         """Return False for a change that the rules of the delivery leave out."""
 

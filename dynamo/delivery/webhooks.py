@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Iterable, Mapping, Sequence
+from math import inf
 
 import msgspec
 
@@ -47,6 +48,7 @@ class WebhookSender:
 
     def __init__(self, webhook: Webhook, client: TargetClient, writer: EventWriter) -> None:
         self.address, self.batch_max = client.url.origin, webhook.records_per_request
+        self.alone_above = inf
         self._client, self._writer = client, writer
         self._path, self._secret = client.url.path.encode(), webhook.secret.encode()
         self._headers = {b"Content-Type": b"application/json", b"User-Agent": b"dynamo"}

@@ -145,19 +145,25 @@ class Backlog:
                 file.newer = _join(file.newer[0], change), file.newer[1]
         self._release(page)
 
-    def take(self, now: float, count: int) -> list[Change]:
+    def take(self, now: float, count: int, bytes_max: float = inf) -> list[Change]:
         """Return up to `count` changes to send now. Call `succeed` or `fail` with them.
 
-        A change that has failed comes alone, because it may have made a whole batch fail.
+        A change that has failed comes alone, because it may have made a whole batch fail. So does
+        one of a file with more than `bytes_max` bytes, for which the others would have to wait.
         """
         for lane in self._lanes:
             if lane.waiting and lane.due <= now:
                 lane.sending += 1
-                taken = []
+                taken: list[Change] = []
                 for _ in range(min(count, len(lane.waiting)) if lane is self._new else 1):
-                    file = lane.waiting.popleft()
-                    file.is_sending = True
-                    taken.append(file.change)
+                    version = lane.waiting[0].change.version
+                    is_large = version is not None and version.size > bytes_max
+                    if not (is_large and taken):
+                        file = lane.waiting.popleft()
+                        file.is_sending = True
+                        taken.append(file.change)
+                    if is_large:
+                        break
                 return taken
         return []
 
