@@ -4,12 +4,17 @@
 --     wrk --threads 1 --script bench/cores.lua URL -- GET OBJECTS
 --
 -- The name of an object is the path of the URL and a number. A PUT takes the next number, and a GET
--- one from 2 to OBJECTS. wrk only looks at the first request, and does not send it.
+-- one from 2 to OBJECTS. wrk only looks at the first request, and does not send it. If a file is
+-- given as well, its lines are the signed queries of the objects, in the order of their numbers.
 
 local method, amount, count, rest
+local queries = {}
 
 function init(arguments)
    method, amount, count = arguments[1], tonumber(arguments[2]), 0
+   if arguments[3] then
+      for line in io.lines(arguments[3]) do queries[#queries + 1] = "?" .. line end
+   end
    rest = " HTTP/1.1\r\nHost: " .. wrk.headers["Host"] .. "\r\n"
    if method == "PUT" then
       local bytes = {}
@@ -22,7 +27,8 @@ end
 
 function request()
    count = count + 1
-   return method .. " " .. wrk.path .. (method == "PUT" and count or math.random(2, amount)) .. rest
+   local number = method == "PUT" and count or math.random(2, amount)
+   return method .. " " .. wrk.path .. number .. (queries[number] or "") .. rest
 end
 
 function done(summary)

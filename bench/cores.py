@@ -1,16 +1,19 @@
 """Compares a host with several processes to a node with one. It needs the program wrk.
 
-    python bench/cores.py [--processes 2] [--rounds 5] [--seconds 5] [--api S3]
+    python bench/cores.py [--processes 2] [--rounds 5] [--seconds 5] [--api /v1]
     python bench/cores.py --rest [--processes 8] [--seconds 60]
 
 Each is a cluster of its own with one copy of each file. 32 clients put and get objects of 4 KiB at
-one address, in turns. The clients run on the same cores, and the table says how much they use.
+one address, in turns, by signed links of S3 or through `/v1` without keys. The clients run on the
+same cores, and the table says how much they use.
+
 With `--rest`, it measures the processor time and the memory of a host without clients.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import resource
 import shutil
 import signal
@@ -25,8 +28,13 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.nodes import Process, free_port, start_nodes, stop_all
+from bench.s3 import ADMIN, PROPERTIES, bearer, make_key
+from dynamo.core.access.signature_v4 import make_link
 
 CLIENTS, SIZE = 32, 4096
+PUTS_MAX = 15_000
+"""PUTs a second for which links are signed."""
+
 ONE_COPY = "replication: {n: 1}\n"
 GAIN_MIN = {"PUT": 1.35, "GET": 1.5}
 """The least rate of two processes on two cores, as a multiple of the rate of one."""
@@ -47,50 +55,77 @@ class Run(NamedTuple):
     client_cores: float
 
 
-def run_wrk(host: Process, url: str, method: str, amount: int, seconds: int) -> Run:
+class Store(NamedTuple):
+    """A running host. `address` and `path` lead to its bucket, for S3 with an `access_key`."""
+
+    host: Process
+    address: str
+    path: str
+    access_key: tuple[str, str] | None
+
+
+def sign_links(store: Store, method: str, prefix: str, count: int) -> list[str]:
+    """Write the queries of links to so many objects. Return the file's name, if there is one."""
+    if store.access_key is None:
+        return []
+    file, now = store.host.log.with_name("links"), time.time()
+    paths = (f"{store.path}{prefix}{number}".encode() for number in range(1, count + 1))
+    told = store.address.encode(), *store.access_key, now, 3600
+    file.write_bytes(b"\n".join(make_link(method.encode(), path, *told) for path in paths))
+    return [str(file)]
+
+
+def run_wrk(store: Store, method: str, prefix: str, amount: int, seconds: int) -> Run:
     """Put objects of `amount` bytes, or get any of the first `amount` objects."""
-    script = str(Path(__file__).with_suffix(".lua"))
-    options = ["-t1", f"-c{CLIENTS}", f"-d{seconds}s", "--timeout=10s", "-s", script]
-    before, client_before = host.cpu(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    told = subprocess.check_output(["wrk", *options, url, "--", method, str(amount)], text=True)
+    links = sign_links(store, method, prefix, amount if method == "GET" else PUTS_MAX * seconds)
+    script, url = Path(__file__).with_suffix(".lua"), f"http://{store.address}{store.path}{prefix}"
+    command = ["wrk", "-t1", f"-c{CLIENTS}", f"-d{seconds}s", "--timeout=10s", "-s", str(script)]
+    before, client_before = store.host.cpu(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    told = subprocess.check_output([*command, url, "--", method, str(amount), *links], text=True)
     client_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - client_before
     requests, failed, us = map(int, told.splitlines()[-1].split())
     if failed or not requests:
         raise SystemExit(f"{failed} of {requests} requests failed:\n{told}")
-    cost_us = (host.cpu() - before) * 1e6 / requests
+    cost_us = (store.host.cpu() - before) * 1e6 / requests
     return Run(requests, requests * 1e6 / us, cost_us, client_s * 1e6 / us)
 
 
-def start_host(folder: Path, processes: int, api: str) -> tuple[Process, str]:
-    """Start a host with a bucket. Return it, and the URL of the bucket's objects."""
+def start_store(folder: Path, processes: int, api: str) -> Store:
+    """Start a host with a bucket. Its S3 clients need an access key."""
     folder.mkdir()
-    s3 = free_port()
-    (host,) = start_nodes(folder, 1, ONE_COPY, s3_ports=[s3], processes=processes)
-    status, body = host.ask("PUT", "/v1/buckets/bench")
-    if status != 201:
+    s3, is_s3 = free_port(), api == "S3"
+    more = ONE_COPY + ("access: keys\n" if is_s3 else "")
+    admin = {"Authorization": f"Bearer {ADMIN}"} if is_s3 else {}
+    (host,) = start_nodes(folder, 1, more, s3_ports=[s3], headers=admin, processes=processes)
+    try:
+        key = make_key(host) if is_s3 else None
+        answer = host.ask("PUT", "/v1/buckets/bench", key and PROPERTIES, key and bearer(key))
+        if answer[0] != 201:
+            raise SystemExit(f"The node made no bucket: {answer}")
+    except BaseException:
         host.stop()
-        raise SystemExit(f"The node made no bucket: {status} {body!r}")
-    path = f"{s3}/bench" if api == "S3" else f"{host.port}/v1/buckets/bench/objects"
-    return host, f"http://127.0.0.1:{path}"
+        raise
+    if is_s3:
+        return Store(host, f"127.0.0.1:{s3}", "/bench/", key)
+    return Store(host, f"127.0.0.1:{host.port}", "/v1/buckets/bench/objects/", None)
 
 
 def compare(folder: Path, processes: int, api: str, rounds: int, seconds: int) -> None:
     """Print the rates of one process and of several."""
-    hosts: dict[int, tuple[Process, str]] = {}
+    hosts: dict[int, Store] = {}
     runs: dict[tuple[str, int], list[Run]] = {}
     try:
         for count in (1, processes):
-            hosts[count] = start_host(folder / str(count), count, api)
+            hosts[count] = start_store(folder / str(count), count, api)
         for number in range(rounds):
             for count in sorted(hosts, reverse=bool(number % 2)):
-                host, url = hosts[count]
-                put = run_wrk(host, f"{url}/r{number}-", "PUT", SIZE, seconds)
+                put = run_wrk(hosts[count], "PUT", f"r{number}-", SIZE, seconds)
                 # The last PUTs were still on their way, and not in order.
-                get = run_wrk(host, f"{url}/r{number}-", "GET", put.requests * 4 // 5, seconds)
+                get = run_wrk(hosts[count], "GET", f"r{number}-", put.requests * 4 // 5, seconds)
                 runs.setdefault(("PUT", count), []).append(put)
                 runs.setdefault(("GET", count), []).append(get)
     finally:
-        stop_all([host for host, _ in hosts.values()])
+        stop_all([store.host for store in hosts.values()])
     print(f"| {api}, 4 KiB | processes | a second | times | µs each | cores of the clients | |")
     print("| --- |" + " ---: |" * 5 + " --- |")
     for (method, count), found in sorted(runs.items()):
@@ -103,7 +138,7 @@ def compare(folder: Path, processes: int, api: str, rounds: int, seconds: int) -
 
 def rest(folder: Path, processes: int, seconds: int) -> None:
     """Print what a host without clients costs, with its supervisor."""
-    host, _ = start_host(folder / "rest", processes, "/v1")
+    host = start_store(folder / "rest", processes, "/v1").host
     try:
         time.sleep(SETTLE_S)
         before = host.cpu()
@@ -124,10 +159,11 @@ def main() -> None:
     parser.add_argument("--processes", type=int)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, help="how long each measurement runs")
-    parser.add_argument("--api", choices=("/v1", "S3"), default="/v1")
+    parser.add_argument("--api", choices=("/v1", "S3"), default="S3")
     parser.add_argument("--rest", action="store_true", help="measure a host without clients")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
+    os.environ["DYNAMO_CLUSTER_ADMIN_TOKEN"] = ADMIN
     with tempfile.TemporaryDirectory(prefix="dynamo-cores-") as name:
         if given.rest:
             rest(Path(name), given.processes or 8, given.seconds or 60)

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -45,6 +45,12 @@ from dynamo.process.real_node import (
 from dynamo.process.restart import RESTART_S, Restarter, twistd_command
 from dynamo.process.service_manager import ServiceManager
 from dynamo.signals import heed_signals
+
+if TYPE_CHECKING:
+    from dynamo.node import Node
+
+SUPERVISED = "_DYNAMO_SUPERVISED"
+"""The variable by which a node tells its next process that the ring has further members of it."""
 
 TWISTD_PIDFILE = "twistd.pid"
 """The default name of twistd's pid file. Nodes that run in the same folder would share it."""
@@ -181,17 +187,24 @@ class HostService(NodeService):
     def started(self) -> None:
         """Tell the command and the service manager that all processes have started."""
         self._manager.start()
-        if self._starter is not None:
-            with suppress(OSError), open(self._starter, "wb") as pipe:
+        starter, self._starter = self._starter, None
+        if starter is not None:
+            with suppress(OSError), open(starter, "wb") as pipe:
                 pipe.write(b"0")
+
+    def stopService(self) -> Any:
+        starter, self._starter = self._starter, None
+        _tell_starter({"statusPipe": starter}, "The node was stopped during its start.")
+        return super().stopService()
 
     def refuse(self, reactor: Any, why: str) -> None:
         """Stop the processes and end with status 1, because one of them cannot start."""
         log.make_logger().critical("{why}", why=why)
+        starter, self._starter = self._starter, None
 
         def end() -> None:
             _remove_pid_file(self._twistd)
-            _tell_starter({"statusPipe": self._starter}, why)
+            _tell_starter({"statusPipe": starter}, why)
             os._exit(1)
 
         reactor.addSystemEventTrigger("after", "shutdown", end)
@@ -211,7 +224,8 @@ def makeService(options: Options) -> IService:
         from twisted.internet import reactor
 
         # After the count was lowered to 1, further members still have to hand over their data.
-        is_host = config.node.processes > 1 or find_used(config.node.data_dir)
+        has_further = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
+        is_host = config.node.processes > 1 or has_further
         return (_make_host if is_host else _make_node)(config, twistd, reactor)
     except ConfigError as error:
         raise SystemExit(str(locate(error, path, os.environ))) from None
@@ -232,12 +246,38 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
     node.on_left = partial(_stop_soon, reactor)
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_grace + RESTART_S
-    heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))
+
+    def heed_requests() -> None:
+        service.heed_requests(reactor, config, stop_s)
+        reactor.callLater(0, _heed_further_members, node)
+
+    heed = partial(_heed, reactor, reopen, heed_requests)
     manager = _manager(lambda: node.self_check.why_not_ready(), reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
     turns = TurnWatch(reactor)
     service: NodeService = NodeService(node, observer, heed, twistd, turns, manager, restarter)
     return service
+
+
+def _heed_further_members(node: Node) -> None:
+    """Start again with a supervisor if the ring has members of this node that have no directory.
+
+    That happens if a node with several processes gets a new disk and the setting 1. The members
+    have to run in order to leave.
+    """
+
+    def look() -> None:
+        if len(node.view.layout.members_of(node.view.name)) > 1 and SUPERVISED not in os.environ:
+            log.make_logger().warn(
+                "This node had more processes, and their data is missing. It starts them again, "
+                "so that they can leave the ring."
+            )
+            os.environ[SUPERVISED] = "1"
+            with suppress(OSError):  # The self-check reports a disk that cannot be written.
+                restart_request.request_restart(node.config.node.data_dir)
+
+    node.view.watch_ring(look)
+    look()
 
 
 def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:

@@ -51,7 +51,7 @@ class Child(ProcessProtocol):
     def spawn(self, reactor: Any, heartbeat: int) -> None:
         """Start the process, with the code of this one. It waits for the order `Start`."""
         code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
-        path = [*sys.path, code] if code not in sys.path else sys.path
+        path = sys.path if code in sys.path else [code, *sys.path]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
         environment.pop("NOTIFY_SOCKET", None)
         words = [sys.executable, "-P", "-m", "dynamo.host", str(os.getpid()), f"{self.index + 1}"]

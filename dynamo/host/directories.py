@@ -15,6 +15,7 @@ from pathlib import Path
 from dynamo.config.members import member_directory
 from dynamo.core.ring.hosts import PROCESSES_MAX
 from dynamo.storage.disk.files import sync_directory
+from dynamo.storage.disk.set_aside import has_entries
 
 HANDED_OVER = "handed_over"
 """The file that says that a directory is being deleted. It is deleted last."""
@@ -22,16 +23,18 @@ HANDED_OVER = "handed_over"
 KEPT = "removed"
 """The name of the folders in a directory with the data of members that were removed."""
 
-_PARTS = ("chunks", "store", "members", "members.new")
+_FOLDERS = ("chunks", "store")
+_PARTS = (*_FOLDERS, "members", "members.new")
 """All that a further member stores in its directory."""
 
 
 def find_used(data_dir: Path) -> set[int]:
     """Return the indexes of the further members that have data in the host's directory."""
+    folders = {index: member_directory(data_dir, index) for index in range(1, PROCESSES_MAX)}
     return {
         index
-        for index in range(1, PROCESSES_MAX)
-        if any(os.path.lexists(member_directory(data_dir, index) / part) for part in _PARTS)
+        for index, folder in folders.items()
+        if is_handed_over(folder) or any(has_entries(folder / part) for part in _FOLDERS)
     }
 
 

@@ -11,6 +11,9 @@ from __future__ import annotations
 import mmap
 import os
 import signal
+import threading
+import time
+from collections.abc import Callable
 from typing import Any
 
 from dynamo.cluster.pause_detector import BEAT_S, PAUSE_S, PauseDetector
@@ -26,21 +29,30 @@ def _map_times(handle: int) -> Any:
 
 
 class Heartbeat:
-    """The supervisor's side. The members get the descriptor `handle`."""
+    """The supervisor's side. The members get the descriptor `handle`. `seconds` is their clock."""
 
-    def __init__(self, clock: Any) -> None:
-        self._clock = clock
+    def __init__(self, seconds: Callable[[], float]) -> None:
+        self._seconds = seconds
         self.handle = os.memfd_create("heartbeat")
         os.ftruncate(self.handle, _BYTES)
         self._times = _map_times(self.handle)
 
+    def start(self) -> None:
+        """Beat from now on, in a thread, which goes on while the reactor waits for the log."""
+
+        def run() -> None:
+            while True:
+                self.beat()
+                time.sleep(BEAT_S)
+
+        threading.Thread(target=run, name="heartbeat", daemon=True).start()
+
     def beat(self) -> None:
-        """Beat now, and from now on."""
-        now, times = self._clock.seconds(), self._times
+        """Note the time, and whether the last beat is long ago."""
+        now, times = self._seconds(), self._times
         if now > times[_BEAT] + PAUSE_S:
             times[_PAUSE] = now
         times[_BEAT] = now
-        self._clock.callLater(BEAT_S, self.beat)
 
 
 class SleepingDetector(PauseDetector):

@@ -195,7 +195,8 @@ class Member:
         return frozenset(index_of(name) for name in names if host_of(name) == host)
 
     def _report_left(self, *, has_handed_over: bool) -> None:
-        is_empty = self._node.records.totals()[0] == 0
+        records = self._node.records
+        is_empty = records.totals()[0] == 0 and not records.hints.has_any()
         _report(messages.Left(has_handed_over or is_empty, 0 in self._find_in_ring()))
 
     def _left(self) -> None:

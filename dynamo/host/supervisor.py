@@ -79,8 +79,8 @@ class HostSupervisor(Service):
 
     def startService(self) -> None:
         super().startService()
-        self._heartbeat = Heartbeat(self._reactor)
-        self._heartbeat.beat()
+        self._heartbeat = Heartbeat(self._reactor.seconds)
+        self._heartbeat.start()
         listen, node = self._host.config.listen, self._node
         for address in filter(None, (listen.api, listen.s3, listen.admin)):
             try:
@@ -216,7 +216,7 @@ class HostSupervisor(Service):
         if child.left is not None:
             if index == 0:
                 self.on_left()
-            elif child.left.is_host_in_ring:
+            elif child.left.is_host_in_ring or not self._has_started:
                 self._clear(index, child.left.has_handed_over)
             return
         if self._reactor.seconds() - self._began[index] > CALM_S:

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import os
 import re
+import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator
@@ -95,14 +96,16 @@ async def logs(host: Process, text: str, times: int = 1, seconds: float = 30.0) 
     await until(look, f"{host.name} logs {text!r}", seconds)
 
 
+def set_processes(host: Process, count: int) -> None:
+    host.conf.write_text(re.sub(r"processes: \d+", f"processes: {count}", host.conf.read_text()))
+
+
 async def start_with(cluster: Cluster, processes: int) -> None:
     """Stop n1 in order, and start it with another number of processes."""
     host = cluster["n1"]
     host.send(signal.SIGTERM)
     await host.ended()
-    host.conf.write_text(
-        re.sub(r"processes: \d+", f"processes: {processes}", host.conf.read_text())
-    )
+    set_processes(host, processes)
     host.start()
     await cluster.ready("n1")
 
@@ -119,6 +122,8 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         page = (await cluster.ask("n1", "GET", "/metrics")).body.decode()
         assert re.findall(r'^dynamo_objects{process="(.)"} [1-9]', page, re.M) == ["1", "2"]
         assert load.faults == []
+        # The owners have served all reads themselves.
+        assert 'operation="read"' not in page
         load.sound.clear()
         os.kill(children(host)[2], signal.SIGKILL)
         await logs(host, "Process 2 has ended by signal 9")
@@ -185,7 +190,7 @@ async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> No
 @pytest.mark.long
 @pytest_twisted.ensureDeferred
 async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_path: Path) -> None:
-    """The processes of a host that leaves the cluster end with it."""
+    """A host gets a new disk and fewer processes. Another one leaves, and all its processes end."""
     settings = {"node": {"processes": 2}, "cluster": {"secret": os.urandom(32).hex()}}
     async with running(Cluster(tmp_path, settings=settings)) as cluster:
         host, load = cluster["n3"], Writers(cluster, ["n1", "n2"])
@@ -202,6 +207,13 @@ async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_
         host.start()
         await cluster.together()
         await load.check("n3")
+        await cluster.no_hints()
+        cluster["n2"].kill()
+        shutil.rmtree(cluster["n2"].data_dir)
+        set_processes(cluster["n2"], 1)
+        cluster["n2"].start()
+        await logs(cluster["n2"], "Process 2 has handed over its data", seconds=60)
+        await cluster.steady()
         left = await cluster.ask("n3", "POST", "/v1/cluster/leave", b'{"force": true}', JSON)
         assert left.status in (200, 202), left
         assert await host.ended(60) == 0

@@ -119,6 +119,7 @@ class SiblingLink:
         """Descriptors that leave with the next bytes. They are closed then."""
         self._unsent, self._unread = bytearray(), bytearray()
         self._counted = 0
+        self._will_flush = False
         self.handles: deque[int] = deque()
         """Descriptors that have arrived, in the order of their messages. Whoever takes one has to
         close it."""
@@ -133,13 +134,15 @@ class SiblingLink:
         """Send a message at the end of this turn, and with it a copy of a descriptor."""
         if handle is not None:
             self._handles.append(os.dup(handle))
-        if not self._messages:
+        if not self._will_flush:
+            self._will_flush = True
             self._reactor.callLater(0, self._flush)
         self._messages.append(message)
 
     def _flush(self) -> None:
-        data, self._messages = _encode(self._messages), []
-        if self.fileno() >= 0:
+        messages, self._messages, self._will_flush = self._messages, [], False
+        if messages and self.fileno() >= 0:
+            data = _encode(messages)
             self._unsent += _LENGTH.pack(len(data))
             self._unsent += data
             self.doWrite()
@@ -186,7 +189,12 @@ class SiblingLink:
                 break
             messages += _decode(memoryview(unread)[_LENGTH.size : end])
             del unread[:end]
-        self._receive(messages)
+        # Most reads are answered at once. Their answers need no timer.
+        self._will_flush = True
+        try:
+            self._receive(messages)
+        finally:
+            self._flush()
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         if self.fileno() < 0:

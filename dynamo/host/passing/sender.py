@@ -147,7 +147,7 @@ class Sibling:
         if piece.data:
             channel.send(piece.data)
         if piece.is_last:
-            del self._passed[passed.number]
+            self._passed.pop(passed.number, None)
             request.running, channel.is_reported = None, True
             request.finish()
         elif channel.blocked:
