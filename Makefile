@@ -13,7 +13,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Without compiled files, each node that a test starts compiles all its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench bench-against bench-bad-member bench-changes bench-conditions bench-cores bench-events bench-failover bench-flood bench-freeze bench-gossip bench-grow bench-many bench-repair bench-ring bench-s3 bench-sleeping clean constraints fuzz package
+.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench bench-against bench-bad-member bench-changes bench-conditions bench-cores bench-events bench-mirror bench-failover bench-flood bench-freeze bench-gossip bench-grow bench-many bench-repair bench-ring bench-s3 bench-sleeping clean constraints fuzz package
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -103,6 +103,9 @@ bench-cores: $(STAMP) ## a host with two processes beside a node with one; needs
 
 bench-events: $(STAMP) ## what listeners cost a PUT, and a failing webhook while nodes are killed; three minutes
 	@$(BIN)/python bench/events.py $(ARGS)
+
+bench-mirror: $(STAMP) ## how soon a second cluster is equal, while nodes are killed
+	@$(BIN)/python bench/mirror.py $(ARGS)
 
 bench-failover: $(STAMP) ## what killed nodes cost clients
 	@$(BIN)/python bench/failover.py $(ARGS)
