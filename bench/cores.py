@@ -5,7 +5,8 @@
 
 Each is a cluster of its own with one copy of each file. 32 clients put and get objects of 4 KiB at
 one address, in turns, by signed links of S3 or through `/v1` without keys. The clients run on the
-same cores, and the table says how much they use.
+same cores, and the table says how much they use. The row "2 stores" has two nodes that know
+nothing of each other, with half of the clients each. No host can be faster on this machine.
 
 With `--rest`, it measures the processor time and the memory of a host without clients.
 """
@@ -21,6 +22,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -48,6 +50,8 @@ class Run(NamedTuple):
     """The result of one run of wrk."""
 
     requests: int
+    """Requests to the store that has got the fewest."""
+
     per_s: float
     host_us: float
     """Processor time of the host for each request."""
@@ -75,19 +79,29 @@ def sign_links(store: Store, method: str, prefix: str, count: int) -> list[str]:
     return [str(file)]
 
 
-def run_wrk(store: Store, method: str, prefix: str, amount: int, seconds: int) -> Run:
-    """Put objects of `amount` bytes, or get any of the first `amount` objects."""
-    links = sign_links(store, method, prefix, amount if method == "GET" else PUTS_MAX * seconds)
-    script, url = Path(__file__).with_suffix(".lua"), f"http://{store.address}{store.path}{prefix}"
-    command = ["wrk", "-t1", f"-c{CLIENTS}", f"-d{seconds}s", "--timeout=10s", "-s", str(script)]
-    before, client_before = store.host.cpu(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    told = subprocess.check_output([*command, url, "--", method, str(amount), *links], text=True)
-    client_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - client_before
-    requests, failed, us = map(int, told.splitlines()[-1].split())
-    if failed or not requests:
-        raise SystemExit(f"{failed} of {requests} requests failed:\n{told}")
-    cost_us = (store.host.cpu() - before) * 1e6 / requests
-    return Run(requests, requests * 1e6 / us, cost_us, client_s * 1e6 / us)
+def run_wrk(stores: Sequence[Store], method: str, prefix: str, amount: int, seconds: int) -> Run:
+    """Put objects of `amount` bytes, or get any of the first `amount`. Stores share the clients."""
+    options = ["-t1", f"-c{CLIENTS // len(stores)}", f"-d{seconds}s", "--timeout=10s"]
+    wrk, commands = ["wrk", *options, "-s", str(Path(__file__).with_suffix(".lua"))], []
+    for store in stores:
+        links = sign_links(store, method, prefix, amount if method == "GET" else PUTS_MAX * seconds)
+        url = f"http://{store.address}{store.path}{prefix}"
+        commands.append([*wrk, url, "--", method, str(amount), *links])
+
+    def used() -> tuple[float, float]:
+        clients = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        return sum(store.host.cpu() for store in stores), clients
+
+    before, counts, rate = used(), [], 0.0
+    for client in [subprocess.Popen(each, stdout=subprocess.PIPE, text=True) for each in commands]:
+        told = client.communicate()[0]
+        requests, failed, us = map(int, told.splitlines()[-1].split())
+        if failed or not requests:
+            raise SystemExit(f"{failed} of {requests} requests failed:\n{told}")
+        counts.append(requests)
+        rate += requests * 1e6 / us
+    host_s, client_s = (now - then for now, then in zip(used(), before, strict=True))
+    return Run(min(counts), rate, host_s * 1e6 / sum(counts), client_s / seconds)
 
 
 def start_store(folder: Path, processes: int, api: str) -> Store:
@@ -111,29 +125,32 @@ def start_store(folder: Path, processes: int, api: str) -> Store:
 
 
 def compare(folder: Path, processes: int, api: str, rounds: int, seconds: int) -> None:
-    """Print the rates of one process and of several."""
-    hosts: dict[int, Store] = {}
-    runs: dict[tuple[str, int], list[Run]] = {}
+    """Print the rates of one process, of a host with several, and of as many separate nodes."""
+    stores: list[Store] = []
+    runs: dict[tuple[str, str], list[Run]] = {}
+    one, several = "1 process", f"{processes} processes"
     try:
-        for count in (1, processes):
-            hosts[count] = start_store(folder / str(count), count, api)
+        for number, count in enumerate([processes, *[1] * processes]):
+            stores.append(start_store(folder / str(number), count, api))
+        ways = [(one, stores[1:2]), (several, stores[:1]), (f"{processes} stores", stores[1:])]
         for number in range(rounds):
-            for count in sorted(hosts, reverse=bool(number % 2)):
-                put = run_wrk(hosts[count], "PUT", f"r{number}-", SIZE, seconds)
+            for name, used in ways[:: -1 if number % 2 else 1]:
+                prefix = f"r{number}-{len(used)}-"
+                put = run_wrk(used, "PUT", prefix, SIZE, seconds)
                 # The last PUTs were still on their way, and not in order.
-                get = run_wrk(hosts[count], "GET", f"r{number}-", put.requests * 4 // 5, seconds)
-                runs.setdefault(("PUT", count), []).append(put)
-                runs.setdefault(("GET", count), []).append(get)
+                get = run_wrk(used, "GET", prefix, put.requests * 4 // 5, seconds)
+                runs.setdefault(("PUT", name), []).append(put)
+                runs.setdefault(("GET", name), []).append(get)
     finally:
-        stop_all([store.host for store in hosts.values()])
-    print(f"| {api}, 4 KiB | processes | a second | times | µs each | cores of the clients | |")
-    print("| --- |" + " ---: |" * 5 + " --- |")
-    for (method, count), found in sorted(runs.items()):
+        stop_all([store.host for store in stores])
+    print(f"| {api}, 4 KiB | | a second | times | µs each | cores of the clients | |")
+    print("| --- | --- |" + " ---: |" * 4 + " --- |")
+    for (method, name), found in sorted(runs.items()):
         _, rate, cost_us, cores = map(median, zip(*found, strict=True))
-        gain, least = rate / median(run.per_s for run in runs[method, 1]), GAIN_MIN[method]
-        mark = f"≥ {least} {'ok' if gain >= least else 'MISSED'}" if count == 2 else ""
+        gain, least = rate / median(run.per_s for run in runs[method, one]), GAIN_MIN[method]
+        mark = f"≥ {least} {'ok' if gain >= least else 'MISSED'}" if name == several else ""
         figures = f"{rate:.0f} | {gain:.2f} | {cost_us:.0f} | {cores:.2f}"
-        print(f"| {method} | {count} | {figures} | {mark} |")
+        print(f"| {method} | {name} | {figures} | {mark} |")
 
 
 def rest(folder: Path, processes: int, seconds: int) -> None:

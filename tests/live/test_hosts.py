@@ -10,6 +10,7 @@ import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -127,6 +128,9 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         load.sound.clear()
         os.kill(children(host)[2], signal.SIGKILL)
         await logs(host, "Process 2 has ended by signal 9")
+        with contextlib.closing(HTTPConnection("127.0.0.1", host.api, timeout=20)) as fresh:
+            fresh.request("GET", "/v1/buckets/b/objects")
+            assert fresh.getresponse().status == 200
         await load.more(40)
         await load.stop()
         host.kill()

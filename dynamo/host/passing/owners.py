@@ -25,7 +25,7 @@ class OwnerFinder:
     default_copies: int
 
     def find(self, head: RequestHead, is_s3: bool) -> tuple[str, tuple[str, ...]] | None:
-        """Return the other process of this host that owns the file, and all owners of the file.
+        """Return the process of this host that owns the file, and all owners of the file.
 
         Return None if there is no such process, or if the request is not about one file.
         """
@@ -37,12 +37,20 @@ class OwnerFinder:
             return None
         partition = ring.partition(bucket.bucket_id, unquote_to_bytes(key) if b"%" in key else key)
         owners = ring.owners(partition, bucket.properties.n or self.default_copies)
-        if me not in owners:
-            host = host_of(me)
-            for owner in owners:
-                if host_of(owner) == host:
-                    return owner, owners
+        if me in owners:
+            return me, owners
+        host = host_of(me)
+        for owner in owners:
+            if host_of(owner) == host:
+                return owner, owners
         return None
+
+    def needs_all(self, head: RequestHead, is_s3: bool) -> bool:
+        """Return True if a request that is not about one file may need all processes of this host.
+
+        That is so for buckets and listings, if there is no other host.
+        """
+        return len(self.view.ring.hosts) == 1 and (is_s3 or head.path.startswith(_OBJECTS[:-1]))
 
     def _read_api(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
         if not head.path.startswith(_OBJECTS):

@@ -24,7 +24,7 @@ LATE_S = 0.5
 
 RETURN_S = 10.0
 """Seconds after the end of a process in which requests wait for the next one, if no other owner of
-their file is up."""
+their file is up. On a host without others, listings and changes of buckets wait too."""
 
 LOOK_S = 0.1
 """Seconds between two tries to reach a process that is down."""
@@ -60,14 +60,15 @@ class Sibling:
     def is_free(self) -> bool:
         """Return True if the process can take a request now. Connect to it if necessary."""
         if self._link is None:
-            self._connect()
+            self.connect()
         if self._link is None or self.down_since is not None or self._link.is_blocked:
             return False
         return not self._is_late and len(self._passed) < links.PASSED_MAX
 
-    def _connect(self) -> None:
+    def connect(self) -> None:
+        """Connect unless there is a link, or the last try was just now. This sets `down_since`."""
         now = self._reactor.seconds()
-        if now < self._next_try:
+        if self._link is not None or now < self._next_try:
             return
         self._next_try, made = now + LOOK_S, None
         try:
@@ -200,30 +201,54 @@ class RequestSender:
     def serve(self, request: Request) -> None:
         """Pass a request to the owner of its file, let it wait for the owner, or serve it here."""
         site, view = request.site, self._finder.view
-        found = self._finder.find(request.head, site is self._s3)
-        if found is None or request.channel.guest or site.budget.is_full:
-            site.router.serve(request)
-            return
-        owner, owners = found
-        sibling = self._siblings.get(owner)
-        if sibling is None:
-            address = links.link_address(self._token, index_of(owner))
-            sibling = self._siblings[owner] = Sibling(address, self._reactor, site.budget)
-        # A large body goes to the owners in chunks anyway. A copy sends bytes while it lasts.
-        is_whole = type(request.body) is BufferedBody
-        if sibling.is_free() and is_whole and b"x-amz-copy-source" not in request.head.fields:
-            try:
-                sibling.send(request, self._sites.index(site), self.serve, site.router.serve)
+        is_s3 = site is self._s3
+        found = self._finder.find(request.head, is_s3)
+        needed: Sequence[str] = ()
+        if request.channel.guest or site.budget.is_full:
+            pass  # The router turns it away.
+        elif found is None:
+            if self._finder.needs_all(request.head, is_s3):
+                needed = [member.name for member in view.ring.members if member.name != view.name]
+        elif found[0] != view.name:
+            owner, owners = found
+            if self._pass(request, self._sibling(owner)):
                 return
-            except OSError:
-                pass  # This process has no descriptor left.
-        since = request.started if sibling.down_since is None else sibling.down_since
-        is_down = sibling.down_since is not None or not view.is_healthy(owner)
-        is_needed = is_down and not any(view.is_healthy(name) for name in owners if name != owner)
-        if is_needed and self._reactor.seconds() < since + RETURN_S and not site.closing:
+            if not any(view.is_healthy(name) for name in owners if name != owner):
+                needed = (owner,)
+        if needed and not site.closing and any(self._may_return(name, request) for name in needed):
             self._reactor.callLater(LOOK_S, self._serve_later, request)
         else:
             site.router.serve(request)
+
+    def _sibling(self, name: str) -> Sibling:
+        sibling = self._siblings.get(name)
+        if sibling is None:
+            address = links.link_address(self._token, index_of(name))
+            sibling = self._siblings[name] = Sibling(address, self._reactor, self._sites[0].budget)
+        return sibling
+
+    def _pass(self, request: Request, sibling: Sibling) -> bool:
+        """Pass a request to another process. Return False if that is not possible."""
+        # A large body goes to the owners in chunks anyway. A copy sends bytes while it lasts.
+        if type(request.body) is not BufferedBody or b"x-amz-copy-source" in request.head.fields:
+            return False
+        if not sibling.is_free():
+            return False
+        try:
+            site = request.site
+            sibling.send(request, self._sites.index(site), self.serve, site.router.serve)
+        except OSError:
+            return False  # This process has no descriptor left.
+        return True
+
+    def _may_return(self, name: str, request: Request) -> bool:
+        """Return True if a process is down, and not yet for so long that nobody waits for it."""
+        sibling = self._sibling(name)
+        sibling.connect()
+        if sibling.down_since is None and self._finder.view.is_healthy(name):
+            return False
+        since = request.started if sibling.down_since is None else sibling.down_since
+        return bool(self._reactor.seconds() < since + RETURN_S)
 
     def _serve_later(self, request: Request) -> None:
         if not request.finished and request.channel is not None:
