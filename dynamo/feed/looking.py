@@ -45,8 +45,8 @@ class Looker:
     members: set[str]
     """The members that have answered all questions about this page so far."""
 
-    stamp: int
-    """A stamp above the orders of the page."""
+    order: int
+    """The order that the members are to remember."""
 
     is_late: bool
     """True if the reader was away so long that members may have forgotten deleted files."""
@@ -92,7 +92,7 @@ class Looker:
         for name in sorted(self.members & wanted.keys()):
             log = self.page.logs.get(name)
             after = log.last if log is not None and log.is_at_end else 0
-            op = FeedLook(self.bucket.bucket_id, self.scope, tuple(wanted[name]), after, self.stamp)
+            op = FeedLook(self.bucket.bucket_id, self.scope, tuple(wanted[name]), after, self.order)
             poll.ask(name, view.replica(name).call(op))
         await poll.wait(PATIENCE_S)
         self.members -= poll.open | poll.errors.keys()

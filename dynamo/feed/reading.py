@@ -7,8 +7,6 @@ anything of a reader. docs/internals/feed.md explains why no change is missed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 import attrs
 from twisted.internet.defer import DeferredSemaphore
 from twisted.internet.interfaces import IReactorTime
@@ -18,9 +16,9 @@ from dynamo.asking.poll import Poll
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.core.feed.changes import EVERYTHING, PAGE_MAX, Change, ChangePage
 from dynamo.core.feed.listening import LISTENED, listened_until_ms
+from dynamo.core.feed.orders import take_orders
 from dynamo.core.feed.page import MemberNews, PageWork
 from dynamo.core.feed.position import (
-    ORDER_SHIFT,
     Position,
     Scope,
     decode_position,
@@ -199,9 +197,8 @@ class FeedReader:
             days = spoken_time(self.keep_ms / 1000)
             raise PositionExpired(f"The feed keeps changes for {days}, and this position is older.")
         await self._settle(page, is_waiting)
-        first = self._take_orders(position, news, limit)
-        stamp = (first + limit) << ORDER_SHIFT
-        looker = Looker(coordinator, bucket, scope, page, set(news), stamp, is_late)
+        first, remembered = take_orders(news, position.order, limit)
+        looker = Looker(coordinator, bucket, scope, page, set(news), remembered, is_late)
         until = self._clock.seconds() + WORK_S
         while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
             async with self._turns:
@@ -220,14 +217,6 @@ class FeedReader:
         settle_s = BUSY_SETTLE_S if is_waiting and len(page.holders) > BUSY_FILES else SETTLE_S
         if age_ms is not None and age_ms < settle_s * 1000:
             await self._sleep(settle_s - max(age_ms, 0) / 1000)
-
-    def _take_orders(self, position: Position, news: Mapping[str, MemberNews], count: int) -> int:
-        """Return the first of `count` orders above all that any node has given before."""
-        writer = self.coordinator.writer
-        highest = max(position.order << ORDER_SHIFT, *(each.stamp for each in news.values()))
-        first = (writer.hybrid.tick(writer.wall_ms(), after=highest) >> ORDER_SHIFT) + 1
-        writer.hybrid.observe(writer.wall_ms(), (first + count) << ORDER_SHIFT)
-        return first
 
     async def _sleep(self, seconds: float) -> None:
         await deferLater(self._clock, seconds)  # type: ignore[arg-type]

@@ -35,6 +35,9 @@ class FeedResponder:
 
     hybrid: HybridClock
     wall_ms: Callable[[], int]
+    _order: int = 0
+    """The highest order that a look has named."""
+
     _waiters: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
     """The members that wait for the next entry, by bucket id."""
 
@@ -62,7 +65,9 @@ class FeedResponder:
             records.awaited[op.bucket_id] = partial(self._wake, op.bucket_id)
         now_ms = self.wall_ms()
         stamp = self.hybrid.tick(now_ms)
-        return FeedReadReply(MemberNews(log, stamp, now_ms, tuple(files), len(files) >= limit))
+        return FeedReadReply(
+            MemberNews(log, stamp, now_ms, self._order, tuple(files), len(files) >= limit)
+        )
 
     def _begin_log(self, bucket_id: bytes) -> Deferred[int]:
         now_ms = self.wall_ms()
@@ -78,7 +83,7 @@ class FeedResponder:
                 told.addErrback(lambda failure: failure.trap(DynamoError))
 
     def _look(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
-        self.hybrid.observe(self.wall_ms(), op.stamp)
+        self._order = max(self._order, op.order)
         wanted = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
         if not wanted:
             return FeedLookReply(())

@@ -36,9 +36,8 @@ class FeedLook(PeerRequest, frozen=True, array_like=True, tag=71):
     after: int
     """The number for `FileCopy.is_unchanged`, 0 if that is not needed."""
 
-    stamp: int
-    """A stamp above the orders of this page. The member's clock takes it, so that later pages get
-    higher orders from any node."""
+    order: int
+    """The highest order of this page, so that later pages get higher ones from any node."""
 
 
 class FeedWake(PeerRequest, frozen=True, array_like=True, tag=72):

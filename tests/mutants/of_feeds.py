@@ -160,7 +160,13 @@ MUTANTS = (
     _without(
         "feed-orders-by-own-clock",
         "The members do not learn the orders that a reader gets.",
-        tests.test_a_page_that_is_read_again_has_higher_orders_even_if_its_node_lags,
-        Edit(f"{RESPONDER}._look", "op.stamp", "0"),
+        tests.test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag,
+        Edit(f"{RESPONDER}._look", "op.order", "0"),
+    ),
+    _without(
+        "feed-orders-by-the-fastest-clock",
+        "One clock that is ahead lifts the orders above all that the others will give.",
+        tests.test_a_clock_that_is_ahead_does_not_lift_the_orders,
+        Edit("dynamo.core.feed.orders:take_orders", "median_low(", "max("),
     ),
 )

@@ -13,7 +13,7 @@ from dynamo.feed.reading import LOOKED_MAX, SETTLE_S
 from dynamo.storage.feeds import logs
 from dynamo.storage.records.row_keys import SEGMENT
 from dynamo.storage.state.store_format import format_of
-from dynamo.wire.feed_messages import FeedRead
+from dynamo.wire.feed_messages import FeedLook, FeedRead
 from dynamo.wire.peer_messages import Scan
 from dynamo.wire.protocol import CONDITIONAL_WRITES
 from tests.shell.test_disk_recovery import refill
@@ -306,19 +306,31 @@ def test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed():
         reader.page()
 
 
-def test_a_page_that_is_read_again_has_higher_orders_even_if_its_node_lags():
-    cluster = TestCluster(3)
+def read_again_after_a_change(cluster, change_clocks):
+    """A reader handles a page, loses its position, and then must accept a newer state."""
     reader = Reader(cluster)
     cluster.put("n1", "k", b"1")
-    cluster.pass_time(1)
-    cluster.nodes["n1"].hybrid.observe(
-        cluster.wall_ms(), (cluster.wall_ms() + 50_000) << LOGICAL_BITS
-    )
     reader.page("n1", goes_on=False)
-    cluster.cut("n1")
+    change_clocks()
     newer = cluster.put("n2", "k", b"2").version
     reader.news("n2")
     assert reader.files == {"k": newer.etag}
+
+
+def set_clock(cluster, name, ahead_s):
+    responder = cluster.nodes[name].local.handlers[FeedLook].__self__
+    responder.wall_ms = lambda: cluster.wall_ms() + ahead_s * 1000
+
+
+def test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag():
+    cluster = TestCluster(3)
+    read_again_after_a_change(cluster, lambda: [set_clock(cluster, n, -50) for n in cluster.names])
+
+
+def test_a_clock_that_is_ahead_does_not_lift_the_orders():
+    cluster = TestCluster(3)
+    set_clock(cluster, "n1", 3000)
+    read_again_after_a_change(cluster, lambda: [cluster.restart(n) for n in cluster.names])
 
 
 @pytest.mark.parametrize("more", [-30, -3, -2, -1, 0, 1])

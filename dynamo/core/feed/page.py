@@ -29,6 +29,9 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
     now_ms: int
     """The member's time, by which it numbers its entries."""
 
+    order: int
+    """The highest order that the member has seen (`dynamo.core.feed.orders`)."""
+
     files: tuple[bytes, ...] = ()
     """The next files of a pass, in order."""
 

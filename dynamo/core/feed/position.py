@@ -9,7 +9,6 @@ from functools import lru_cache
 
 import msgspec
 
-from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.errors import BadRequest
 
 TAG_BYTES = 6
@@ -17,10 +16,8 @@ _NUMBER_BYTES = 7
 _MARK_BYTES = TAG_BYTES + _NUMBER_BYTES
 _CHECK_BYTES = 4
 
-ORDER_SHIFT = LOGICAL_BITS - 10
-"""An order is a stamp without so many of its lowest bits, because JSON has only 53."""
-
 ORDER_MAX = 2**53
+"""Orders stay below this, because JavaScript reads no higher number exactly."""
 
 
 class Scope(msgspec.Struct, frozen=True, array_like=True):
