@@ -49,6 +49,10 @@ from dynamo.signals import heed_signals
 if TYPE_CHECKING:
     from dynamo.node import Node
 
+PORTS_FREE_S = 2.0
+"""Seconds for which a host waits for its ports. After `kill -9` of a supervisor, its processes end
+a moment later, or when their writes to the disk have."""
+
 SUPERVISED = "_DYNAMO_SUPERVISED"
 """The variable by which a node tells its next process that the ring has further members of it."""
 
@@ -218,20 +222,31 @@ def makeService(options: Options) -> IService:
     try:
         check_twistd_paths(twistd)
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
-        config = adopt_name(check_usable(config, path, os.environ), socket.gethostname())
+        # After the count was lowered to 1, further members still have to hand over their data.
+        has_further = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
+        is_host = config.node.processes > 1 or has_further
+        config = _check_ports(config, path, PORTS_FREE_S if is_host else 0.0)
+        config = adopt_name(config, socket.gethostname())
         # The import creates the reactor, so it must come after twistd has read its option
         # --reactor.
         from twisted.internet import reactor
 
-        # After the count was lowered to 1, further members still have to hand over their data.
-        has_further = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
-        is_host = config.node.processes > 1 or has_further
         return (_make_host if is_host else _make_node)(config, twistd, reactor)
     except ConfigError as error:
         raise SystemExit(str(locate(error, path, os.environ))) from None
     except DynamoError as error:
         text = str(error)
         raise SystemExit(text if text.startswith(path) else f"{path}: {text}") from None
+
+
+def _check_ports(config: Config, path: str, patience_s: float) -> Config:
+    """Return what `check_usable` does. Try again for so many seconds before it raises."""
+    until = time.monotonic() + patience_s
+    while time.monotonic() < until:
+        with suppress(ConfigError):
+            return check_usable(config, path, os.environ)
+        time.sleep(0.05)
+    return check_usable(config, path, os.environ)
 
 
 def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeService:

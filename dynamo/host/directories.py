@@ -18,7 +18,7 @@ from dynamo.storage.disk.files import sync_directory
 from dynamo.storage.disk.set_aside import has_entries
 
 HANDED_OVER = "handed_over"
-"""The file that says that a directory is being deleted. It is deleted last."""
+"""The file that says that a directory is to be deleted. It is deleted last."""
 
 KEPT = "removed"
 """The name of the folders in a directory with the data of members that were removed."""
@@ -39,14 +39,19 @@ def find_used(data_dir: Path) -> set[int]:
 
 
 def is_handed_over(folder: Path) -> bool:
-    """Return True if the deletion of a member's directory was begun and not ended."""
+    """Return True if a member's directory is to be deleted, or its deletion was interrupted."""
     return os.path.exists(folder / HANDED_OVER)
+
+
+def note_handed_over(folder: Path) -> None:
+    """Note that the directory of a member can be deleted."""
+    (folder / HANDED_OVER).touch()
+    sync_directory(str(folder))
 
 
 def delete(folder: Path) -> None:
     """Delete the directory of a member that has handed over its data. This may take long."""
-    (folder / HANDED_OVER).touch()
-    sync_directory(str(folder))
+    note_handed_over(folder)
     for path in (folder / part for part in _PARTS):
         if path.is_dir():
             for inner in path.iterdir():

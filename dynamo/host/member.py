@@ -22,6 +22,7 @@ from dynamo.core.problems.snapshot import Problem
 from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.errors import DynamoError
 from dynamo.host import messages
+from dynamo.host.directories import note_handed_over
 from dynamo.host.heartbeat import SleepingDetector
 from dynamo.host.passing.link import link_address
 from dynamo.host.passing.owners import OwnerFinder
@@ -88,6 +89,8 @@ class Member:
         self._timer: IDelayedCall | None = None
         self._pause_s = LOOK_S
         self._is_stopping = False
+        self._joining_in: int | None = None
+        """The version of the last layout in which this member was joining."""
         self._token = start.token
         self._receiver: RequestReceiver | None = None
         # The supervisor starts the process again, so it needs no command for that.
@@ -124,7 +127,8 @@ class Member:
             )
         ProcessReader(reactor, self, "orders", messages.ORDERS)
         reactor.addSystemEventTrigger("before", "shutdown", self._shut_down)
-        node.view.watch_ring(self._look_soon)
+        node.view.watch_ring(self._ring_changed)
+        self._ring_changed()
         node.self_check.on_look = self._report_status
         self._look()
         freeze_objects()
@@ -155,7 +159,10 @@ class Member:
                 _refuse(str(error))
             self._look()
 
-    def _look_soon(self) -> None:
+    def _ring_changed(self) -> None:
+        layout, name = self._node.view.layout, self._config.node.name
+        if layout.knows(name) and layout.role(name) == "joining":
+            self._joining_in = layout.version
         self._pause_s = LOOK_S
         self._look_in(0.0)
 
@@ -196,8 +203,14 @@ class Member:
 
     def _report_left(self, *, has_handed_over: bool) -> None:
         records = self._node.records
-        is_empty = records.totals()[0] == 0 and not records.hints.has_any()
-        _report(messages.Left(has_handed_over or is_empty, 0 in self._find_in_ring()))
+        # If a join is called off, the old owners have all files, because writes went to both.
+        is_called_off = self._joining_in == self._node.layout_store.layout.version - 1
+        is_spare = (is_called_off or records.totals()[0] == 0) and not records.hints.has_any()
+        left = messages.Left(has_handed_over or is_spare, 0 in self._find_in_ring())
+        if left.has_handed_over and left.is_host_in_ring and self._config.node.process:
+            with suppress(OSError):  # It only matters if the host is killed before this ends.
+                note_handed_over(self._config.node.data_dir)
+        _report(left)
 
     def _left(self) -> None:
         self._report_left(has_handed_over=self._node.view.has_handed_over)

@@ -171,7 +171,8 @@ async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> No
             await logs(host, f"Port {host.cluster + 10} is in use")
 
         async def has_grown() -> bool:
-            return len((await cluster.members("n1"))["n1"].get("processes", ())) == 3
+            processes = (await cluster.members("n1"))["n1"].get("processes", ())
+            return sum(each["partitions"] > 0 for each in processes) == 3
 
         for round_ in (1, 2):
             await until(has_grown, "n1 has three members")
