@@ -69,8 +69,8 @@ class _Outcome:
     changes: tuple[Change, ...]
     position: Position
     has_more: bool
-    is_complete: bool
-    """False if a member that may be up did not answer, or if a log waits at a file."""
+    pause_s: float
+    """The time after which a reader that waits asks again, unless a member wakes it before."""
 
 
 @attrs.define(eq=False)
@@ -105,7 +105,7 @@ class FeedReader:
         given = None if after is None or after == EVERYTHING else decode_position(after, scope)
         found = await self._listen(bucket)
         position = given or await self._begin(found, scope, with_all=after is not None)
-        outcome = _Outcome((), position, False, True)
+        outcome = _Outcome((), position, False, 0.0)
         while after is not None or wait_s:
             with self.waiters.watch(found.bucket_id) as watch:
                 is_waiting = self._clock.seconds() < began + wait_s
@@ -116,8 +116,7 @@ class FeedReader:
                 if outcome.has_more:
                     await self._sleep(0)
                 else:
-                    pause_s = ASK_AGAIN_S if outcome.is_complete else RETRY_S
-                    if await watch.wait(min(pause_s, began + wait_s - now)):
+                    if await watch.wait(min(outcome.pause_s, began + wait_s - now)):
                         await self._sleep(SETTLE_S)
                     if self.waiters.is_stopped:
                         break
@@ -207,9 +206,11 @@ class FeedReader:
         behind, has_more = page.finish(first + limit, asked_ms)
         if page.is_held_up and not (page.has_moved or has_more):
             raise NotReady(f"The feed cannot go on now. {looker.why_held or 'A node is silent.'}")
-        is_heard = all(n in news for n in members if is_there(coordinator.view, n))
-        changes = _changes_of(page, bucket, first, asked_ms)
-        return _Outcome(changes, behind, has_more, is_heard and not page.is_held_up)
+        # A member that has named entries will not wake the reader, so it is asked once more.
+        pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
+        if page.is_held_up or any(n not in news and is_there(coordinator.view, n) for n in members):
+            pause_s = RETRY_S
+        return _Outcome(_changes_of(page, bucket, first, asked_ms), behind, has_more, pause_s)
 
     async def _settle(self, page: PageWork, is_waiting: bool) -> None:
         """Wait until the youngest entry of a page is old enough."""

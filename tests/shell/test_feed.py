@@ -182,6 +182,21 @@ def test_a_member_that_catches_up_causes_no_repeats(conflicts):
     assert reader.news("n3") == []
 
 
+def test_a_reader_that_has_read_only_repeats_is_woken_at_once():
+    cluster = TestCluster(3)
+    reader = Reader(cluster)
+    for missing, at in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
+        cluster.put_without(missing, at, f"not on {missing}")
+        assert len(reader.news(at)) == 1
+        cluster.heal()
+        if missing == "n3":
+            cluster.hand_off()
+    waiting = cluster.begin(reader.asking(wait_s=30))
+    cluster.pass_time(1)
+    cluster.put("n1", "new")
+    assert [change.key for change in cluster.wait(waiting, 3 * SETTLE_S).changes] == ["new"]
+
+
 def test_a_lost_disk_causes_no_repeats():
     cluster = TestCluster(3)
     cluster.put("n1", "old")
@@ -466,5 +481,6 @@ def test_the_route_shows_changes_as_json_and_refuses_nonsense():
         "wait=-1",
         "wait=nan",
         "limit=0",
+        "after=0&prefix=%00",
     ):
         assert ask(f"?{query}")[0] == 400, query
