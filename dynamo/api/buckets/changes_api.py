@@ -19,6 +19,7 @@ from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
 from dynamo.core.feed.changes import PAGE_MAX, Change, Feed
+from dynamo.core.versions.names import check_prefix
 from dynamo.errors import AccessDenied, BadRequest
 
 WAIT_S_MAX = 60.0
@@ -42,7 +43,7 @@ class ChangesApi:
             # A reader makes the nodes keep a log and tombstones.
             raise AccessDenied("access_denied", "The feed of a bucket needs an access key.")
         name, given = bucket_name(bucket), read_query(request, _PARAMETERS)
-        wait, prefix = given.get("wait", "0"), given.get("prefix", "")
+        wait, prefix = given.get("wait", "0"), check_prefix(given.get("prefix", ""))
         if _SECONDS.fullmatch(wait) is None:
             raise BadRequest("bad_parameter", "wait must be a number of seconds, such as 30.")
         page = await self.feed.read(
@@ -52,7 +53,9 @@ class ChangesApi:
             limit=min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX),
             prefix=prefix,
         )
-        request.access.confirm()  # The client may have lost its right while it waited.
+        # The client may have lost its key or its right while it waited.
+        request.access.confirm()
+        request.access.require("list", name, prefix)
         changes = [_change_json(change) for change in page.changes]
         return json_answer({"changes": changes, "next": page.next, "more": page.has_more})
 

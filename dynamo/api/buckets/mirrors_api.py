@@ -31,7 +31,6 @@ from dynamo.core.delivery.mirrors import (
     Remote,
     bad_mirror,
     check_bucket_there,
-    check_prefix,
     check_remote_name,
     make_mirror_id,
     mirrors_of,
@@ -39,7 +38,7 @@ from dynamo.core.delivery.mirrors import (
 )
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.file_versions import versioning_of
-from dynamo.core.versions.names import check_bucket, decode_bucket, decode_path
+from dynamo.core.versions.names import check_bucket, check_prefix, decode_bucket, decode_path
 from dynamo.delivery.copying.copier import Abilities, prepare
 from dynamo.delivery.copying.mirrors import Mirrors
 from dynamo.delivery.copying.verifying import verify_page
@@ -138,6 +137,7 @@ class MirrorsApi:
                 "https://, or ask an operator for `dynamo remote add`."
             )
         route = (name, there, check_prefix(wanted.prefix))
+        _require_reading(request, source, wanted.prefix)
         request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
         abilities = await self._try(name, remote, there, source)
         new = MirrorRule(
@@ -217,6 +217,7 @@ class MirrorsApi:
         wanted = await read_json(request, _Verification, BODY_BYTES_MAX)
         source = await self._coordinator.find_bucket(decode_bucket(bucket))
         mirror = _find(source, decode_path(mirror_id.encode()))
+        _require_reading(request, source, mirror.prefix)
         try:
             copier = self._mirrors.find_copier(source, mirror)
             page = await verify_page(copier, check_prefix(wanted.after), repairs=wanted.repair)
@@ -252,6 +253,12 @@ def _describe(name: str, remote: Remote) -> dict[str, Any]:
         "bytes_per_second": remote.bytes_per_s or None,
         "only_for": remote.only_for or None,
     }
+
+
+def _require_reading(request: Request, bucket: Bucket, prefix: str) -> None:
+    """Raise `AccessDenied` unless the client may read the files that a mirror reads for it."""
+    if request.access.kind != "admin":
+        request.access.require("GetObject", bucket.name, prefix)
 
 
 def _find(bucket: Bucket, mirror_id: str) -> MirrorRule:

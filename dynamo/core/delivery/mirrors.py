@@ -15,7 +15,6 @@ import msgspec
 
 from dynamo.core.feed.listening import REPLICATION
 from dynamo.core.versions.bucket import ENTRY_MARK, Bucket, BucketProperties
-from dynamo.core.versions.names import check_key
 from dynamo.errors import BadRequest
 
 REMOTE_MARK = ENTRY_MARK + "remote/"
@@ -166,11 +165,6 @@ def check_bucket_there(name: str) -> str:
             "small letters, digits, dots and hyphens."
         )
     return name
-
-
-def check_prefix(prefix: str) -> str:
-    """Return the beginning of a file's name. Raise `BadRequest` if no name can begin so."""
-    return prefix and check_key(prefix)
 
 
 def bad_mirror(detail: str) -> BadRequest:

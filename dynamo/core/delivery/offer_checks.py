@@ -1,4 +1,4 @@
-"""The form that an offer must have. Its sender is a client, and no member that could be trusted."""
+"""The form and the rights that an offer needs. Its sender is a client, and no trusted member."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dynamo.core.delivery.offers import BODY_BYTES_MAX, Offer
 from dynamo.core.retention.object_lock import LEGAL_HOLD, RETENTION, least_stamp
 from dynamo.core.retention.tags import TAGS, encode_tags
 from dynamo.core.versions.documents import Document, join_documents
-from dynamo.core.versions.file_versions import NULL, is_id, stamp_of
+from dynamo.core.versions.file_versions import DELETE_MARKER, NULL, is_id, stamp_of
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.names import check_key
 from dynamo.core.versions.parts import PARTS_META, decode_parts
@@ -40,6 +40,11 @@ _LOCKS = {
     RETENTION: re.compile(r"((GOVERNANCE|COMPLIANCE) [0-9]{1,15})?"),
     LEGAL_HOLD: re.compile("(ON|OFF)?"),
 }
+_ACTIONS = {
+    TAGS: "PutObjectTagging",
+    RETENTION: "PutObjectRetention",
+    LEGAL_HOLD: "PutObjectLegalHold",
+}
 _YEAR_10000_MS = 253_402_300_800_000
 _NONCE_BYTES = (0, 8)
 _KEY_BYTES = (0, 32)
@@ -65,6 +70,14 @@ def check_offer(offer: Offer, now_ms: int) -> None:
         raise bad_offer("The tags or the locks of the file are not valid.")
     if not _is_content(offer):
         raise bad_offer("The content of the file is not as the offer describes it.")
+
+
+def list_actions(offer: Offer) -> list[str]:
+    """Return the actions of S3 by which a client would store what a valid offer describes."""
+    if offer.is_deleted:
+        return ["DeleteObject" if offer.version_id == NULL else "DeleteObjectVersion"]
+    action = "DeleteObject" if DELETE_MARKER in offer.meta else "PutObject"
+    return [action, *(_ACTIONS[note.name] for note in offer.notes)]
 
 
 def _is_note(note: Document, latest: int) -> bool:

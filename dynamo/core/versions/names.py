@@ -42,6 +42,11 @@ def check_key(key: str) -> str:
     return key
 
 
+def check_prefix(prefix: str) -> str:
+    """Return the beginning of a file's name. Raise `BadRequest` if no name can begin so."""
+    return prefix and check_key(prefix)
+
+
 def decode_text(raw: bytes) -> str:
     """Return the text of UTF-8 bytes. Raise `BadRequest` if they are not valid UTF-8."""
     try:

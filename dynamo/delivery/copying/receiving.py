@@ -23,7 +23,7 @@ from dynamo.coordinator.secrets.encryption import (
 from dynamo.coordinator.unfinished_uploads import find_parts, gather, join_chunks, remove_upload
 from dynamo.coordinator.uploads import StoredBody, StreamedBody
 from dynamo.core.delivery.mirrors import mirrors_of
-from dynamo.core.delivery.offer_checks import bad_offer, check_offer
+from dynamo.core.delivery.offer_checks import bad_offer, check_offer, list_actions
 from dynamo.core.delivery.offers import (
     Greeting,
     Offer,
@@ -78,8 +78,8 @@ class Receiver:
     coordinator: Coordinator
     bucket: Bucket
     request: Offers
-    admit: Callable[[Offer], None]
-    """Raises `AccessDenied` if the sender may not make a change."""
+    require: Callable[[str, str], None]
+    """Raises `AccessDenied` unless the sender may do an action of S3 with a file."""
 
     async def take_all(self) -> list[Reply]:
         """Return the reply to each offer."""
@@ -95,7 +95,8 @@ class Receiver:
         since = grace.enter()
         try:
             check_offer(offer, self.coordinator.writer.wall_ms())
-            self.admit(offer)
+            for action in list_actions(offer):
+                self.require(action, offer.key)
             is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
             if is_version and not versioning_of(self.bucket.properties):
                 raise bad_offer("The other bucket keeps no versions.")
@@ -127,6 +128,9 @@ class Receiver:
             return replace(state, verdict="wants")
         if held is not None and not held.deleted:
             self._require_unlocked(held, offer, is_kept=step == "join notes")
+            is_kept_by_put = versioning_of(self.bucket.properties) == "Enabled"
+            if step == "replace" and (is_kept_by_put or offer.version_id != NULL):
+                self.require("DeleteObjectVersion", offer.key)
         if step == "join notes":
             assert held is not None
             await self._join_notes(held, offer, found.replicas)

@@ -10,20 +10,12 @@ from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.server.errors import Answer
 from dynamo.coordinator.requests import to_the_end
-from dynamo.core.delivery.offers import OFFERS_MAX, REQUEST_BYTES_MAX, Offer, Offers
-from dynamo.core.retention.object_lock import LEGAL_HOLD, RETENTION
-from dynamo.core.retention.tags import TAGS
-from dynamo.core.versions.file_versions import DELETE_MARKER, NULL
+from dynamo.core.delivery.offers import OFFERS_MAX, REQUEST_BYTES_MAX, Offers
 from dynamo.delivery.copying.receiving import Receiver, greet
 
 _OWNER = "PutBucketVersioning"
 """An action that only owners have. An offer can change the past of a file, so it needs as much."""
 
-_OF_NOTES = {
-    TAGS: "PutObjectTagging",
-    RETENTION: "PutObjectRetention",
-    LEGAL_HOLD: "PutObjectLegalHold",
-}
 _offers = msgspec.msgpack.Decoder(Offers)
 
 
@@ -49,14 +41,10 @@ async def post(store: S3Store, call: S3Call) -> Answer:
     if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:
         raise S3Error(400, "InvalidRequest", f"Name a site, and make at most {OFFERS_MAX} offers.")
 
-    def admit(offer: Offer) -> None:
-        action = "DeleteObject" if offer.is_deleted or DELETE_MARKER in offer.meta else "PutObject"
-        is_removal = offer.is_deleted and offer.version_id != NULL
-        access.require("DeleteObjectVersion" if is_removal else action, call.bucket, offer.key)
-        for note in offer.notes:
-            access.require(_OF_NOTES[note.name], call.bucket, offer.key)
+    def require(action: str, key: str) -> None:
+        access.require(action, call.bucket, key)
 
     bucket = await store.coordinator.find_bucket(call.bucket)
     # To join the pieces of a huge file may take longer than the sender waits.
-    replies = await to_the_end(Receiver(store.coordinator, bucket, request, admit).take_all())
+    replies = await to_the_end(Receiver(store.coordinator, bucket, request, require).take_all())
     return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

@@ -21,13 +21,13 @@ from dynamo.core.delivery.mirrors import (
     MirrorRule,
     Remote,
     check_bucket_there,
-    check_prefix,
     make_mirror_id,
     mirrors_of,
     replace_mirrors,
 )
 from dynamo.core.feed.listening import REPLICATION
 from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.names import check_prefix
 from dynamo.delivery.copying.remotes import read_remotes
 
 _ROOT = "ReplicationConfiguration"
