@@ -24,7 +24,7 @@ from typing import Any
 
 import attrs
 
-from dynamo.api.events.event_feed import HEADERS, EventFeed
+from dynamo.api.events.event_streams import HEADERS, EventStreams
 from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.parameters import read_count, read_query
 from dynamo.api.server.errors import JSON, Answer
@@ -40,7 +40,7 @@ class EventsApi:
     """The route `/v1/events`."""
 
     log: EventLog
-    feed: EventFeed
+    streams: EventStreams
     refresh: Callable[[], Awaitable[None]]
     """Asks the other members what happened on them."""
 
@@ -61,7 +61,7 @@ class EventsApi:
             return Answer(200, [(b"Content-Type", JSON)], body)
         if request.method == b"HEAD":
             return Answer(200, HEADERS)
-        return await self.feed.serve(request)
+        return await self.streams.serve(request)
 
     async def _past(self, count: str) -> bytes:
         await self.refresh()

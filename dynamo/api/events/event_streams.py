@@ -78,7 +78,7 @@ class _Stream:
     """Fires when the node ends the stream."""
 
 
-class EventFeed:
+class EventStreams:
     """The streams of one node.
 
     `look()` brings the states in `log` up to date. `boot` identifies this run of the process, as
@@ -133,7 +133,7 @@ class EventFeed:
             stream.ended.callback(None)
 
     @property
-    def streams(self) -> int:
+    def count(self) -> int:
         """Number of open streams."""
         return len(self._streams)
 
