@@ -69,9 +69,9 @@ const list = deliveries => html`<ul class="deliveries">${deliveries.map(item)}</
   ${known.error ? html`<p class="warn">This may be old. ${known.error.message}</p>` : nothing}`;
 
 function item(delivery) {
-  const {bucket, kind, target, address, state, refused} = delivery;
+  const {bucket, kind, target, title, address, state, refused} = delivery;
   const from = html`<a href=${`#/settings/${encodeURIComponent(bucket)}`}><bdi>${readable(bucket)}</bdi></a>`;
-  const to = html`<b><bdi>${readable(target)}</bdi></b>`;
+  const to = html`<b><bdi>${readable(title || target)}</bdi></b>`;
   return html`<li><i class=${`state ${refused ? "full" : DOTS[state]}`}></i><div>
     <p>${kind === "copy" ? html`${from} is mirrored to ${to}` : html`${from} tells its changes to the webhook ${to}`}
       <bdi class="dim">${readable(address)}</bdi></p>

@@ -157,7 +157,8 @@ class Follower:
         told = msgspec.structs.asdict(self._progress)
         del told["position"], told["since_ms"], told["skips_before_ms"]
         now_ms = self._tools.wall_ms()
-        if (hindrance := max(self._unreadable, self._lost))[0]:
+        is_unreadable = bool(self._unreadable[0])
+        if (hindrance := self._unreadable if is_unreadable else self._lost)[0]:
             told["failing_since_ms"], told["last_error"] = hindrance
             told["last_error_ms"] = now_ms
         times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
@@ -171,6 +172,7 @@ class Follower:
             waiting=len(backlog),
             has_more=self._unread_ms is not None,
             behind_s=max(0, now_ms - oldest_ms) / 1000 if times else 0.0,
+            is_unreadable=is_unreadable,
             refused=len(refused),
             refused_keys=tuple(refused[:KEYS_SHOWN]),
             **told,
@@ -352,4 +354,5 @@ class Follower:
 
 def name_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
     """Return the fields that name a delivery in its status."""
-    return {"bucket": bucket, "kind": delivery.kind, "target": delivery.target, "id": delivery.id}
+    names = ("kind", "target", "title", "id")
+    return {"bucket": bucket, **{name: getattr(delivery, name) for name in names}}

@@ -1,8 +1,8 @@
 """The stored progress of deliveries, from which any member can go on.
 
 It is a companion record in the bucket, so it has as many copies as the files, and goes with them.
-Feeds and listings leave it out. The position is in its metadata, which does not count towards the
-bucket's size. Its body has the changes that are set aside, and is empty nearly always.
+Feeds, listings and sizes leave it out. The position is in its metadata. Its body has the changes
+that are set aside, and is empty nearly always.
 
 An outdated progress only causes repeats. So the last write wins, and no follower needs a lock.
 """

@@ -31,6 +31,11 @@ def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() ->
     )
 
 
+def test_a_mirror_that_was_added_by_its_url_is_called_by_its_host() -> None:
+    (problem,) = found(replace(REFUSING, target="b.example-9001-aa77bc", title="b.example:9001"))
+    assert problem.says == "The mirror b.example:9001 refuses some files."
+
+
 @pytest.mark.parametrize(
     ("delivery", "codes"),
     [

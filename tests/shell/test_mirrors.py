@@ -393,6 +393,7 @@ def test_rules_of_s3_copy_only_to_a_remote_that_an_operator_has_allowed():
     told = here.ask("GET", "/box?replication")
     assert told.text("Rule/Destination/Bucket") == "arn:aws:s3:::copy"
     (before,) = here.deliveries()
+    assert (before["target"], f"http://{before['title']}") == ("far", there.url)
     assert here.ask("PUT", "/box?replication", told.body).status == 200
     assert here.deliveries()[0]["id"] == before["id"]
     assert here.ask("DELETE", "/box?replication").status == 204

@@ -161,6 +161,7 @@ def test_the_progress_is_no_file_and_costs_nothing_at_rest() -> None:
     assert read_progress() == saved
     assert [version.size for version in saved.versions] == [0]
     assert store.ask("GET", f"/{BUCKET}?versions").texts("Version/Key") == []
+    assert store.cluster.nodes["n1"].records.totals() == (0, 0)
     assert store.ask("DELETE", f"/{BUCKET}").status == 204
     assert store.api("/v1/deliveries") == {"deliveries": []}
 
@@ -241,6 +242,17 @@ def test_a_target_that_fails_its_check_is_shown_although_nothing_waits(monkeypat
         assert (store.status()["state"], store.status()["last_error"]) == ("failing", "It is gone.")
     store.settle(10)
     assert store.status()["state"] == "current"
+
+
+def test_a_webhook_is_not_blamed_if_most_nodes_are_down() -> None:
+    store = Hooked(3)
+    store.notify(rule())
+    store.settle()
+    sender = store.status()["member"]
+    for name in {"n1", "n2", "n3"} - {sender}:
+        store.cluster.nodes[name].kill()
+    store.settle(20)
+    assert store.problems(sender) == ["webhook_waits"]
 
 
 def test_many_buckets_share_the_requests_that_a_webhook_allows() -> None:

@@ -45,7 +45,8 @@ def _need(delivery: Json) -> tuple[int, bool, str, str]:
 
 
 def _target(delivery: Json) -> str:
-    return f"{NOUNS.get(delivery['kind'], delivery['kind'])} {delivery['target']}"
+    noun = NOUNS.get(delivery["kind"], delivery["kind"])
+    return f"{noun} {delivery['title'] or delivery['target']}"
 
 
 def _row(delivery: Json, now: float) -> tuple[str, ...]:
@@ -66,7 +67,8 @@ def _row(delivery: Json, now: float) -> tuple[str, ...]:
 
 def _failures(delivery: Json) -> Iterator[str]:
     if delivery["state"] == "failing":
-        yield f"The {_target(delivery)} fails: {delivery['last_error']}"
+        verb = "waits" if delivery["is_unreadable"] else "fails"
+        yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
     if delivery["refused"]:
         files = f"{plural(delivery['refused'], 'file')} of {delivery['bucket']}"
         yield f"The {_target(delivery)} refuses {files}: {names(delivery['refused_keys'])}."

@@ -31,6 +31,9 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     target: str
     """The name that the operator has given to the target."""
 
+    title: str = ""
+    """The name under which people know the target, if that is another one."""
+
     id: str
     """Names the stored progress among those of the bucket and the kind. A delivery with a new id
     begins at `start`. So the id must change with `target`, `prefix` and `with_minor`."""
@@ -56,6 +59,9 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     kind: Kind
     target: str
     id: str
+
+    title: str = ""
+    """That of the `Delivery`. If it is empty, people are shown `target`."""
 
     state: Literal["current", "sending", "failing", "unserved", "unknown"]
     """`current`: nothing waits. `failing`: the last try has failed. `unserved`: no member that is
@@ -90,6 +96,9 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A sentence about the last failure. It stays after a success."""
 
     last_error_ms: int = 0
+
+    is_unreadable: bool = False
+    """True if the delivery fails because this cluster cannot read the bucket's feed."""
 
     refused: int = 0
     """Files that have failed again and again. They are still tried, and the others pass them."""

@@ -45,8 +45,12 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
     def age_s(time_ms: int) -> float:
         return seen.now - time_ms / 1000
 
+    def fails(delivery: DeliveryStatus) -> bool:
+        return _is(delivery, "failing") and age_s(delivery.failing_since_ms) >= FAILS_S
+
     rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Callable[[Statuses], Words]]] = {
-        "fails": (lambda d: _is(d, "failing") and age_s(d.failing_since_ms) >= FAILS_S, _fails),
+        "fails": (lambda d: fails(d) and not d.is_unreadable, _fails),
+        "waits": (lambda d: fails(d) and d.is_unreadable, _unreadable),
         "unserved": (lambda d: d.state == "unserved", _unserved),
         "refuses": (lambda d: d.refused > 0, _refuses),
         "behind": (lambda d: _is(d, "sending") and d.behind_s >= BEHIND_S, _behind),
@@ -55,7 +59,8 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
     for code, (applies, describe) in rules.items():
         by_target: dict[tuple[str, str], list[DeliveryStatus]] = {}
         for delivery in filter(applies, seen.deliveries):
-            by_target.setdefault((NOUNS[delivery.kind], delivery.target), []).append(delivery)
+            named = NOUNS[delivery.kind], delivery.title or delivery.target
+            by_target.setdefault(named, []).append(delivery)
         for (noun, target), found in sorted(by_target.items()):
             says, means, remedy = describe(found)
             severity: Severity = "note" if code == "behind" else "warn"
@@ -73,6 +78,12 @@ def _fails(found: Statuses) -> Words:
     last = max(found, key=lambda delivery: delivery.last_error_ms)
     means = f"{last.last_error} {_waiting(found)} They are sent when it works again."
     return "does not answer, or refuses what is sent", means, _CHECK[last.kind]
+
+
+def _unreadable(found: Statuses) -> Words:
+    means = f"{found[0].last_error} Those of {_buckets(found)} are sent later, and none is lost."
+    remedy = "Start the nodes that are down. The target itself needs nothing."
+    return "waits for nodes of this cluster", means, remedy
 
 
 def _unserved(found: Statuses) -> Words:

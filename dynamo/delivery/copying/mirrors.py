@@ -60,10 +60,13 @@ class Mirrors:
         """Return the delivery of a mirror."""
         remote = self.remotes.all().get(mirror.remote)
         is_allowed = remote is None or remote.is_for(bucket, mirror.bucket)
+        own_url = remote.url if remote is not None and is_allowed and remote.only_for else ""
         return Delivery(
             kind="copy",
             # A remote that is not for this mirror is no better than one that does not exist.
             target=mirror.remote if is_allowed else f"{mirror.remote} (not allowed)",
+            # The name of a remote for one mirror is made up by `dynamo mirror add`.
+            title=own_url.partition("://")[2],
             id=mirror.delivery_id("" if remote is None else remote.url),
             start=EVERYTHING,
             created_ms=mirror.begun_ms,

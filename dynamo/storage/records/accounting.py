@@ -40,6 +40,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dynamo.core.delivery.deliveries import PROGRESS_MARK
 from dynamo.core.versions.file_versions import VERSION_MARK
 from dynamo.core.versions.record import Context, Record
 from dynamo.errors import Corrupt
@@ -162,6 +163,7 @@ records deletes the chunk."""
 _U64 = struct.Struct(">Q")
 _PAIR = struct.Struct(">qq")
 _SIZE = struct.Struct(">qqq")
+_PROGRESS = PROGRESS_MARK.encode()
 
 
 def read_fact(view: View, key: bytes) -> bytes | None:
@@ -349,10 +351,12 @@ def count_change(
         objects, size = objects - objects_before, size - size_before
     if objects or size:
         files, companions, all_bytes = effects.sizes.get(bucket_id, NO_FILES)
-        if is_companion(key):
-            companions += objects
-        else:
+        if not is_companion(key):
             files += objects
+        elif key.startswith(_PROGRESS):
+            return  # No client has stored it, and none could free its space.
+        else:
+            companions += objects
         effects.sizes[bucket_id] = BucketSize(files, companions, all_bytes + size)
 
 
