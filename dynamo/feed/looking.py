@@ -132,8 +132,7 @@ class Looker:
     ) -> FileFinding | None:
         """Bring the copies to a majority of the owners, and read the file. None if that fails."""
         if not owners.majorities.is_met(copies.keys()):
-            silent = ", ".join(name for name in owners.all_owners if name not in copies)
-            self.why_held = f"Most owners of a changed file must answer, and {silent} did not."
+            self.why_held = _explain_hold(copies, owners)
             return None
         sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
         merged = merge_records([*sound.values()], latest=terms.keeps_latest)
@@ -148,9 +147,21 @@ class Looker:
             corrupt = copies.keys() - sound.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt):
                 return FileFinding(None, copies)  # The repair or the next write makes new entries.
-            self.why_held = str(error)
+            self.why_held = _explain_hold(copies, owners) or str(error)
             return None
         if newest is None:
             return FileFinding(FileState("", None, merged.last_stamp()), copies)
         stamp = max(newest.version.stamp, merged.last_stamp())
         return FileFinding(FileState(newest.id, newest.version.strip(), stamp), copies)
+
+
+def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:
+    """Return a sentence on the owners that are missing for a majority, or "" if none are."""
+    counting = {name for name, copy in copies.items() if copy.counts}
+    if owners.majorities.is_met(counting):
+        return ""
+    said = (
+        f"{name} {'still fetches its data' if name in copies else 'did not answer'}"
+        for name in sorted(set(owners.all_owners) - counting)
+    )
+    return f"It needs most owners of a changed file, but {' and '.join(said)}."

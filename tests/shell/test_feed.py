@@ -303,7 +303,7 @@ def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():
     cluster.put(first, "k")
     for name in others:
         cluster.cut(name)
-    with pytest.raises(NotReady, match="Most owners of a changed file must answer"):
+    with pytest.raises(NotReady, match="needs most owners of a changed file"):
         reader.page()
     free = next(k for k in map(str, range(99)) if first not in cluster.ranking(k)[:3]
                 and len(set(others) & set(cluster.ranking(k)[:3])) == 1)  # fmt: skip
@@ -311,6 +311,16 @@ def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():
     assert reader.news() == [(free, "stored")]
     cluster.heal(others[0])
     assert reader.news() == [("k", "stored")]
+
+
+def test_a_reader_is_told_which_owner_is_down_and_which_refills():
+    cluster = TestCluster(3)
+    reader = Reader(cluster)
+    cluster.wipe("n2")
+    cluster.put("n1", "k")
+    cluster.cut("n3")
+    with pytest.raises(NotReady, match="n2 still fetches its data and n3 did not answer"):
+        reader.news()
 
 
 def test_a_node_that_is_cut_off_does_not_say_that_nothing_has_changed():
