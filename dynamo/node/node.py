@@ -79,10 +79,10 @@ from dynamo.node.wiring import (
     build_audit,
     build_changes,
     build_coordinator,
-    build_feed,
     build_gate,
     build_keys,
     build_s3,
+    build_streams,
 )
 from dynamo.replica.acceptor import Acceptor
 from dynamo.replica.batch_queue import BatchQueue
@@ -225,7 +225,7 @@ class Node(Service):
     async def finish_clients(self) -> None:
         """Take no new clients, and wait for the requests in progress. A stop begins with this."""
         # A stream of events would last for the whole grace.
-        self._feed.stop()
+        self._streams.stop()
         await self.deliveries.stop()
         self.changes.waiters.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)
@@ -533,7 +533,7 @@ class Node(Service):
         )
         observers = self.metrics.request_answered, self.background.admission.request_waited
         self._peer_site = self._sharing.serve_peers(peer.app, *observers, only_members)
-        self._feed = build_feed(self.journal, self.self_check)
+        self._streams = build_streams(self.journal, self.self_check)
         sites = self._build_client_sites(observers)
         self.client_ports = ClientPorts(self._reactor, sites, self._client_factory)
 
@@ -555,7 +555,7 @@ class Node(Service):
             changing=self.changing,
             self_check=self.self_check,
             journal=self.journal,
-            feed=self._feed,
+            streams=self._streams,
             changes=self.changes,
         )
         if self.config.listen.s3 is not None:

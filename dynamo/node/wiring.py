@@ -25,7 +25,7 @@ from dynamo.api.buckets.settings_api import SettingsApi
 from dynamo.api.buckets.versions_api import VersionsApi
 from dynamo.api.console_api import ConsoleApi
 from dynamo.api.events.cluster_watch import ClusterWatch
-from dynamo.api.events.event_feed import EventFeed
+from dynamo.api.events.event_streams import EventStreams
 from dynamo.api.events.events_api import EventsApi
 from dynamo.api.forms_api import FormsApi
 from dynamo.api.hosts.background_api import BackgroundApi
@@ -273,7 +273,7 @@ def build_apis(
     changing: RingChangeControl,
     self_check: SelfCheck,
     journal: Journal,
-    feed: EventFeed,
+    streams: EventStreams,
     changes: FeedReader,
 ) -> tuple[Klein, ...]:
     """Return the web applications of the API port.
@@ -315,16 +315,16 @@ def build_apis(
         RingApi(
             view, changing, self_check.underway, aside, config.replication.n, view.copy_counts
         ).app,
-        *_state_apis(self_check, journal, feed),
+        *_state_apis(self_check, journal, streams),
     )
 
 
-def _state_apis(self_check: SelfCheck, journal: Journal, feed: EventFeed) -> Iterator[Klein]:
+def _state_apis(self_check: SelfCheck, journal: Journal, streams: EventStreams) -> Iterator[Klein]:
     """Yield the web applications for problems, background tasks, events and the ring."""
     view, problems, processes = self_check.view, self_check.of_host, self_check.processes
     yield ProblemsApi(problems.latest, self_check.partitions, problems.refresh).app
     yield BackgroundApi(self_check.background.runner, processes).app
-    yield EventsApi(journal.events, feed, partial(_hear_all, view, journal), processes).app
+    yield EventsApi(journal.events, streams, partial(_hear_all, view, journal), processes).app
     yield RingOverviewApi(view, self_check.clock).app
 
 
@@ -340,11 +340,11 @@ async def _hear_all(view: Membership, journal: Journal) -> None:
     journal.hear(view.peers.infos())
 
 
-def build_feed(journal: Journal, self_check: SelfCheck) -> EventFeed:
+def build_streams(journal: Journal, self_check: SelfCheck) -> EventStreams:
     """Return the streams of events to clients."""
     identity, view, clock = self_check.identity, self_check.view, self_check.clock
     events, hear, problems = journal.events, journal.hear, self_check.of_host.latest
     watch = ClusterWatch(events, view, problems, self_check.partitions, hear, clock)
     cluster = identity.config.cluster.name
     greeting = {"node": host_of(view.name), "version": __version__, "cluster": cluster}
-    return EventFeed(events, watch.look, clock, identity.boot, greeting)
+    return EventStreams(events, watch.look, clock, identity.boot, greeting)
