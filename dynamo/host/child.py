@@ -54,7 +54,9 @@ class Child(ProcessProtocol):
         path = sys.path if code in sys.path else [code, *sys.path]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
         environment.pop("NOTIFY_SOCKET", None)
-        words = [sys.executable, "-P", "-m", "dynamo.host", str(os.getpid()), f"{self.index + 1}"]
+        # Without the columns of its source code, each process needs less memory.
+        python = [sys.executable, "-P", "-X", "no_debug_ranges"]
+        words = [*python, "-m", "dynamo.host", str(os.getpid()), f"{self.index + 1}"]
         pipes = {messages.ORDERS: "w", 1: "r", messages.LOG: "r", messages.REPORTS: "r"}
         handles = {**pipes, messages.HEARTBEAT: heartbeat}
         self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=handles)
