@@ -243,6 +243,14 @@ def test_watch_prints_each_event_once_and_goes_on(store: FakeStore) -> None:
     assert result.stdout == "".join(f"today 07:00:0{n}  {n}!\n" for n in (1, 2, 3, 4, 5))
 
 
+def test_watch_asks_for_the_events_that_a_stream_leaves_out(store: FakeStore) -> None:
+    """A node does that just when a member is gone, so the end of a removal would be missing."""
+    pasts = [Reply(200, {"events": [event(n) for n in numbers]}) for numbers in ((1,), (2, 1))]
+    stream = Reply(200, b"event: reset\ndata: {}\n\n")
+    store.prepare("GET /v1/events", stream, *pasts, problem(403, "no_right", "No more."))
+    assert run_command("watch", url=store.url).stdout == "today 07:00:01  1!\ntoday 07:00:02  2!\n"
+
+
 def test_watch_needs_a_node_with_events(store: FakeStore) -> None:
     store.prepare("GET /v1/events", problem(404, "no_such_route", "There is nothing here."))
     result = run_command("watch", url=store.url)

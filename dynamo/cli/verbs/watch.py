@@ -40,8 +40,11 @@ def command(session: Session) -> None:
         _catch_up(session, past, known)
         past = KNOWN_MAX
         with suppress(OSError, HTTPException):
-            for event in _happenings(stream):
-                _print(session, event, known)
+            for kind, event in _events(stream):
+                if kind == b"happened":
+                    _print(session, event, known)
+                elif kind == b"reset":  # The node has left out events, as when a member has gone.
+                    _catch_up(session, past, known)
         client.give_up_node()
         session.timing.sleep(0.5)
 
@@ -56,15 +59,15 @@ def _catch_up(session: Session, past: int, known: deque[bytes]) -> None:
             _print(session, text.encode(), known)
 
 
-def _happenings(stream: HTTPResponse) -> Iterator[bytes]:
-    """Yield the data of each event `happened` in a stream of server-sent events."""
+def _events(stream: HTTPResponse) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the kind and the data of each event in a stream of server-sent events."""
     kind = b""
     while line := stream.readline(LINE_BYTES_MAX):
         name, _, value = line.rstrip(b"\r\n").partition(b": ")
         if name == b"event":
             kind = value
-        elif name == b"data" and kind == b"happened":
-            yield value
+        elif name == b"data":
+            yield kind, value
 
 
 def _print(session: Session, event: bytes, known: deque[bytes]) -> None:
