@@ -24,6 +24,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.core.quorum import majority
+from dynamo.core.ring.hosts import spoken_member
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.documents import Documents
@@ -207,7 +208,7 @@ def require_reachable(preference: PreferenceList, w: int) -> None:
     """Raise `QuorumNotMet` if so many nodes are down that `w` of them cannot store a write."""
     for half in preference.by_ring:
         if len(half.targets) < min(w, len(half.owners)) and not half.more_fallbacks:
-            raise QuorumNotMet("write", 0, w, f"down: {', '.join(half.missed)}")
+            raise QuorumNotMet("write", 0, w, f"down: {', '.join(map(spoken_member, half.missed))}")
 
 
 def to_the_end(work: Coroutine[Any, Any, T]) -> Deferred[T]:

@@ -15,6 +15,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.core.ring.hosts import spoken_member
 from dynamo.core.versions.record import EMPTY, Context, Record
 
 Verdict = Literal["pending", "won", "lost"]
@@ -241,8 +242,8 @@ def fault_clause(faults: Mapping[str, str], silent: Iterable[str] = ()) -> str:
     """Return what went wrong at each node, as one clause for an error text."""
     # Some faults are sentences, and some begin with the node's name already.
     said = [
-        f"{name}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
+        f"{spoken_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
         for name, why in sorted(faults.items())
     ]
-    said += [f"{name}: no answer" for name in sorted(silent)]
+    said += [f"{spoken_member(name)}: no answer" for name in sorted(silent)]
     return "; ".join(said)

@@ -15,6 +15,8 @@ from typing import Any
 import attrs
 from twisted.logger import LogLevel
 
+from dynamo.core.events.stories import without_measures
+
 REPEATED_S = 30.0
 """Seconds for which a line is left out if another process has logged the same."""
 
@@ -88,7 +90,9 @@ class LogRelay:
 
     def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
         """Return True if another process has just logged this. All see what other nodes do."""
-        message, now = event["log_message"], event["log_time"]
+        # Each process has its own cause for a happening, such as the member that has told it.
+        message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
+        now = event["log_time"]
         first, at = self._told.get(message, (index, now))
         if first != index and abs(now - at) < REPEATED_S:
             return True

@@ -22,6 +22,7 @@ from dynamo.core.versions.actors import node_of, random_epoch
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.log import make_logger
 from dynamo.node.data_directory import check_owner
+from dynamo.node.other_parts import is_missed_by_others
 from dynamo.storage.disk.disk import HELD_BYTES, LocalDisk
 from dynamo.storage.disk.engine import Transaction
 from dynamo.storage.disk.files import DirectoryLock, make_private_folder
@@ -157,6 +158,13 @@ class _Opening:
                 f"{self.store} has no store, but {self.chunks} belongs to one. If the store is on "
                 "a disk of its own, mount that. If it was moved, move it back.",
                 "the store is lost",
+            )
+        elif is_missed_by_others(self.config):
+            self._refuse(
+                f"{self.config.node.data_dir} has no store, but this node keeps a part of its "
+                "files there, and no other node has copies. If that folder is on a disk of its "
+                "own, mount that. If it was moved, move it back.",
+                "those files are lost",
             )
 
     def _check_parts(self) -> None:

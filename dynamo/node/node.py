@@ -69,6 +69,7 @@ from dynamo.node.deliveries import build_deliveries
 from dynamo.node.greeting import greet
 from dynamo.node.identity import NodeIdentity
 from dynamo.node.journal import Journal, follow_ring
+from dynamo.node.other_parts import keep_note
 from dynamo.node.parts import NodeParts
 from dynamo.node.room import RoomWatch
 from dynamo.node.self_check import SelfCheck, build_processes
@@ -182,7 +183,9 @@ class Node(Service):
             self._peer_port = listen_alone(self._reactor, cluster, self._peer_factory(), BACKLOG)
             self.join()
             # Clients come last, because their requests need all other parts.
-            if not is_supervised:
+            if is_supervised:
+                keep_note(self.config, self.view)
+            else:
                 self.client_ports.open()
         except (CannotListenError, OSError) as error:
             why = str(error)

@@ -27,6 +27,7 @@ from dynamo.cluster.peers import PeerState
 from dynamo.coordinator.requests import Defaults
 from dynamo.core.events.happenings import Tell, problem_began, problem_ended
 from dynamo.core.layout.data_requirements import TransferReport
+from dynamo.core.phrases import spoken_names
 from dynamo.core.problems.disk_rules import disk_problems
 from dynamo.core.problems.rules import find_problems
 from dynamo.core.problems.snapshot import (
@@ -38,7 +39,7 @@ from dynamo.core.problems.snapshot import (
     Problem,
     Snapshot,
 )
-from dynamo.core.ring.hosts import by_host, host_of
+from dynamo.core.ring.hosts import by_host, host_of, spoken_process
 from dynamo.core.room import DAY_S, seconds_until_full
 from dynamo.core.swim.member import Liveness
 from dynamo.delivery.service import DeliveryService
@@ -118,6 +119,9 @@ class SelfCheck:
     _timer: IDelayedCall | None = None
     _has_adopted_pauses: bool = False
 
+    _was_whole: bool = False
+    """True once all processes of this host that the ring has were up together."""
+
     def __attrs_post_init__(self) -> None:
         self.of_host = HostProblems(self.processes, self.problems)
 
@@ -147,6 +151,28 @@ class SelfCheck:
     def why_not_ready(self) -> Problem | None:
         """Return the worst problem that keeps this node from serving, or None if it is ready."""
         return next((problem for problem, _ in self.problems() if problem.stops), None)
+
+    def why_host_not_ready(self) -> Problem | None:
+        """Return the same for the whole host, whose start lasts until all its processes are up.
+
+        Operators wait for that before they stop the next node. A process that ends later is
+        started again, and is no reason to take the host out of a load balancer.
+        """
+        why = self.why_not_ready()
+        if why is None and (absent := self._awaited_processes()):
+            says = f"This node still waits for {spoken_names(map(spoken_process, absent))}."
+            return Problem("process_away", "warn", host_of(self.view.name), says, "", stops=True)
+        return why
+
+    def _awaited_processes(self) -> list[str]:
+        view = self.view
+        if self._was_whole or not view.joined:
+            return []
+        known = view.peers.by_name
+        others = (name for name in view.ring.members_of(host_of(view.name)) if name != view.name)
+        absent = [n for n in others if n not in known or not known[n].standing.is_greeted]
+        self._was_whole = not absent
+        return absent
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics of problems, disk faults, long turns and moving data."""
@@ -217,6 +243,7 @@ class SelfCheck:
         self.identity.traffic()  # It needs regular readings.
         self.room.look()
         self._adopt_pauses()
+        self._awaited_processes()  # It notes the end of the start, also if nobody asks.
         self.view.gossip.count_lost_datagrams()
         if self._asked_disk is None:
             self._asked_disk = self.clock.seconds()

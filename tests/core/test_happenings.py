@@ -192,6 +192,15 @@ def test_a_dead_member_is_removed() -> None:
     ]
 
 
+def test_a_new_number_of_processes_is_no_new_share() -> None:
+    node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
+    node.change(ring("n1", "n2", "n3", "n3/2"), 1.0)
+    assert [(kind, text.partition(" About")[0]) for kind, _, text in node.texts()] == [
+        ("regrouping", "n3 changes its number of processes."),
+        ("regrouped", "n3 has its new number of processes."),
+    ]
+
+
 def test_a_change_of_weights_has_no_newcomers() -> None:
     node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
     node.change(Ring([*ring("n1", "n2").members, RingMember("n3", weight=2.0)], 64, 3), 1.0)

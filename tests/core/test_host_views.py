@@ -10,6 +10,7 @@ from dynamo.core.events.stories import Repeats
 from dynamo.core.problems.host_rules import merge_problems
 from dynamo.core.problems.rules import find_problems
 from dynamo.core.problems.snapshot import DiskState, Neighbour, Partitions, Snapshot
+from dynamo.core.quorum import fault_clause
 from dynamo.interfaces import MemberStatus
 from dynamo.wire.node_info import DiskSpace
 
@@ -63,3 +64,8 @@ def test_what_the_processes_of_a_host_report_alike_is_told_once() -> None:
     assert is_told("n2", 4, 15), "another host"
     assert is_told("n1/2", 30, 5), "it has happened again"
     assert not is_told("n1", 31, 5)
+
+
+def test_a_refusal_names_the_host_of_a_process() -> None:
+    told = fault_clause({"n3/2": "n3/2: refused the connection."}, ["n2"])
+    assert told == "n3 (process 2): refused the connection; n2: no answer"

@@ -223,3 +223,18 @@ async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_
         assert left.status in (200, 202), left
         assert await host.ended(60) == 0
         await load.check("n1")
+
+
+@pytest.mark.long
+@pytest_twisted.ensureDeferred
+async def test_a_lone_host_does_not_start_without_the_disk_of_a_process(tmp_path: Path) -> None:
+    async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:
+        host = cluster["n1"]
+        host.kill()
+        folder = (host.data_dir / "process-2").rename(tmp_path / "unmounted")
+        host.start()
+        assert await host.ended() == 1
+        assert "process-2 has no store" in host.log_text()
+        folder.replace(host.data_dir / "process-2")
+        host.start()
+        await cluster.ready("n1")

@@ -129,6 +129,16 @@ def test_the_log_has_a_line_of_all_processes_once_and_each_error() -> None:
     ]
 
 
+def test_the_log_has_a_happening_once_that_each_process_tells_with_its_own_details() -> None:
+    lines: list[str] = []
+    relay = LogRelay(lambda event: lines.append(event["log_message"]), lambda: 0.0)
+    for index, cause in enumerate((" (told by n2)", " (told by n4/2)")):
+        told = {"time": "2026-01-01T00:00:00.000Z", "level": "info", "logger": "x"}
+        told |= {"message": f"n3 is back after 8.{index} s.{cause}", "fields": {"cause": cause}}
+        relay.feed(index, json.dumps(told).encode() + b"\n")
+    assert lines == ["n3 is back after 8.0 s. (told by n2)"]
+
+
 def test_the_metrics_of_a_host_name_each_process_and_count_buckets_once() -> None:
     def page(number: int) -> bytes:
         gauges = [

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from dynamo.sim.shell import Cluster
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from dynamo.sim.shell import Cluster, RequestFailed
 from tests.sim.test_events import texts
 
 HOSTS = ["n1", "n2", "n3"]
@@ -54,8 +57,11 @@ def test_each_process_shows_hosts_and_an_order_concerns_all_processes() -> None:
 def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
     cluster = start()
     before = len(texts(cluster, "n1"))
-    cluster.kill("n2/1")
-    cluster.run(15)
+    with capturedLogs() as logged:
+        cluster.kill("n2/1")
+        cluster.run(15)
+    away = {line.partition(" is away (")[0] for line in map(formatEvent, logged)}
+    assert away & {"n2", "n2 (process 1)"} == {"n2 (process 1)"}
     says = "n2 is up, but 1 of its 2 processes is away (process 1)."
     assert problems(cluster, "n1/2") == problems(cluster, "n2/2") == [("process_away", says)]
     assert cluster.ask("/v1/cluster")["members"][1]["liveness"] == "alive"
@@ -83,6 +89,22 @@ def test_a_dead_process_is_a_small_problem_and_a_dead_host_is_one() -> None:
         "quorum_lost",
         "A read or write needs 2 nodes, and only 1 node is up. Away: n2 and n3.",
     )
+
+
+def test_a_host_is_ready_only_when_all_its_processes_have_started() -> None:
+    """Otherwise a restart of one node after the other would take two copies of a file away."""
+    cluster = start()
+    cluster.kill("n2/2")
+    cluster.run(5)
+    assert cluster.ask("/readyz", at="n2")["status"] == "ready"
+    cluster.kill("n2/1")
+    cluster.start("n2/1")
+    cluster.run(5)
+    with pytest.raises(RequestFailed, match=r"still waits for n2 \(process 2\)"):
+        cluster.ask("/readyz", at="n2")
+    cluster.start("n2/2")
+    cluster.run(5)
+    assert cluster.ask("/readyz", at="n2")["status"] == "ready"
 
 
 def test_a_host_leaves_through_any_of_its_processes_as_one_node() -> None:

@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.background.outcomes import all_outcomes
 from dynamo.background.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.background.repair.partition_sync import RepairContext
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.ring.ring import Ring
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.log import make_logger
@@ -90,10 +91,8 @@ class HintTransfer:
         """Return what is missing, or "" if all members of the pending ring that are up are done."""
         if self._failed:
             return f"The records of hints could not be sent to their future owners: {self._failed}"
-        lacking = self._lacking(coming)
-        return (
-            f"The records of hints must still be sent to {', '.join(lacking)}." if lacking else ""
-        )
+        lacking = ", ".join(hosts_of(self._lacking(coming)))
+        return f"The records of hints must still be sent to {lacking}." if lacking else ""
 
     def _rewind(self) -> None:
         self._aim, self._target, self._row = frozenset(), "", b""
@@ -176,4 +175,5 @@ class HintTransfer:
         # has come up during this pass does not have it yet.
         goes = all(member.name != view.name for member in coming.members)
         if goes and self._aim.union(self._told).isdisjoint(owners):
-            raise NotReady(f"{', '.join(owners)} must be up, to take over hints stored here.")
+            hosts = ", ".join(hosts_of(owners))
+            raise NotReady(f"{hosts} must be up, to take over hints stored here.")

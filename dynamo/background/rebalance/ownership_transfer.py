@@ -26,7 +26,7 @@ from dynamo.background.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.core.layout.data_requirements import Moving, PullRequirements, pull_requirements
 from dynamo.core.layout.layout import NONE, Layout
 from dynamo.core.repair.progress import Progress
-from dynamo.core.ring.hosts import hosts_of
+from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.core.ring.ring import Ring
 from dynamo.interfaces import RingChangeControl
 from dynamo.log import make_logger
@@ -164,7 +164,7 @@ class OwnershipTransfer:
         if not self._late:
             return ""
         version = self._layout.version
-        return f"Waiting until {self._late} uses version {version} of the layout."
+        return f"Waiting until {host_of(self._late)} uses version {version} of the layout."
 
     def _is_late(self, name: str) -> bool:
         is_behind = self.changing.acked_layout(name) < self._layout.version

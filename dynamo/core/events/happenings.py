@@ -135,7 +135,10 @@ class MembersChange:
     """Nodes that were away, and did not hand over their data themselves."""
 
     resized: tuple[str, ...] = ()
-    """Nodes with another weight, zone or number of processes."""
+    """Nodes with another weight or zone."""
+
+    regrouped: tuple[str, ...] = ()
+    """Nodes of which only the number of processes changes."""
 
 
 _CHANGES = (
@@ -154,6 +157,10 @@ _CHANGES = (
     (
         ("resizing", "gets another share of the data", "get other shares of the data"),
         ("resized", "has another share of the data now", "have other shares of the data now"),
+    ),
+    (
+        ("regrouping", "changes its number of processes", "change their numbers of processes"),
+        ("regrouped", "has its new number of processes", "have their new numbers of processes"),
     ),
 )
 """For each field of `MembersChange`, the kind and the words during and after the change."""

@@ -149,11 +149,13 @@ class RingStory:
         """Return how these members differ from those of the last complete ring."""
         old, new = _by_host(self._settled), _by_host(members)
         gone = sorted(old.keys() - new.keys())
+        changed = sorted(n for n in new.keys() & old.keys() if new[n] != old[n])
         return MembersChange(
             joined=tuple(sorted(new.keys() - old.keys())),
             left=tuple(name for name in gone if name not in self._dead),
             removed=tuple(name for name in gone if name in self._dead),
-            resized=tuple(sorted(n for n in new.keys() & old.keys() if new[n] != old[n])),
+            resized=tuple(name for name in changed if new[name][0] != old[name][0]),
+            regrouped=tuple(name for name in changed if new[name][0] == old[name][0]),
         )
 
 
@@ -168,7 +170,7 @@ class Repeats:
         """Note a report of a member. Return True if people know of it already."""
         if len(self._told) > KEPT:
             del self._told[next(iter(self._told))]
-        key = host_of(reporter), _MEASURE.sub("", report.text)
+        key = host_of(reporter), without_measures(report.text)
         at, reporters = self._told.get(key, (report.at, {reporter}))
         # A bucket may be made again through another process, and that is news.
         is_news = reporter in reporters or report.kind.startswith("bucket_")
@@ -177,6 +179,11 @@ class Repeats:
             return False
         reporters.add(reporter)
         return True
+
+
+def without_measures(text: str) -> str:
+    """Return a text without its times and sizes, which each process measures differently."""
+    return _MEASURE.sub("", text)
 
 
 def _by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
