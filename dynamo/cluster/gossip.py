@@ -27,7 +27,7 @@ from twisted.internet.udp import Port
 from twisted.python.failure import Failure
 
 from dynamo.cluster.gossip_transport import Resolver, without_mapping
-from dynamo.core.ring.hosts import is_first
+from dynamo.core.ring.hosts import is_first, spoken_process
 from dynamo.core.swim.effects import (
     Effect,
     ExchangeState,
@@ -451,15 +451,17 @@ class MemberEvent:
     event: str
     cause: str
 
-    def write(self, me: str) -> None:
+    def write(self, me: str, *, is_one_of_several: bool) -> None:
         """Write the event to the log of the member `me`."""
         # Most doubts are over in a moment. If not, the member's death gets a line.
         is_doubt = self.event in ("changed", "suspected", "cleared")
         # The processes of a host share one log, and people think of hosts.
-        is_news = is_first(me) and (is_first(self.member) or self.event == "failed")
+        is_of_process = is_one_of_several and self.event in ("failed", "returned")
+        is_news = is_first(me) and (is_first(self.member) or is_of_process)
+        name = spoken_process(self.member) if is_of_process else self.member
         level = log.info if is_news and not is_doubt else log.debug
         words = _WORDS.get(self.event, self.event)
-        level("{name} {words} ({cause})", name=self.member, words=words, cause=self.cause)
+        level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)
 
 
 def log_notice(notice: OperatorNotice) -> None:

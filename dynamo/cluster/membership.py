@@ -404,7 +404,8 @@ class Membership:
         happened = MemberEvent(self._wall_clock(), member.name, effect.event, effect.cause)
         self.events.append(happened)
         if not self.story.tell_change(effect, self._clock.seconds()):
-            happened.write(self.name)
+            processes = self.layout.members_of(host_of(member.name))
+            happened.write(self.name, is_one_of_several=len(processes) > 1)
         if effect.event == "reaped":
             if member.has_left:
                 self.peers.forget(member.name)

@@ -287,7 +287,7 @@ def build_apis(
         view=view,
         coordinator=coordinator,
         metrics=metrics,
-        why_not_ready=self_check.why_not_ready,
+        why_not_ready=self_check.why_host_not_ready,
         processes=self_check.processes,
         repair=background.anti_entropy.iter_reports,
         changing=changing,

@@ -34,6 +34,16 @@ def index_of(member: str) -> int:
     return int(number) - 1 if number.isdecimal() else 0
 
 
+def spoken_member(member: str) -> str:
+    """Return the name of a member for people, who know only its host by name."""
+    return member if is_first(member) else spoken_process(member)
+
+
+def spoken_process(member: str) -> str:
+    """Return the words for a member of a host that has several, such as "n1 (process 2)"."""
+    return f"{host_of(member)} (process {index_of(member) + 1})"
+
+
 def is_first(member: str) -> bool:
     """Return True if a member is the first one of its host, and so has the name of the host."""
     return _SEPARATOR not in member
