@@ -8,10 +8,10 @@ from typing import Protocol
 from dynamo.core.delivery.deliveries import Delivery, Kind
 from dynamo.core.feed.changes import Change
 from dynamo.core.versions.bucket import Bucket
-from dynamo.errors import DynamoError
+from dynamo.errors import Unavailable
 
 
-class DeliveryFailed(DynamoError):
+class DeliveryFailed(Unavailable):
     """A try that a target has not accepted. The text is a sentence for people, without secrets.
 
     `is_down` is True if other files would fail as well. The follower then makes longer pauses.

@@ -87,6 +87,14 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/buckets/<bucket>/settings": frozenset(("owner", "admin")),
     "GET /v1/buckets/<bucket>/deliveries": frozenset(("owner", "admin")),
     "GET /v1/deliveries": NOBODY_ELSE,
+    "GET /v1/buckets/<bucket>/changes": frozenset(("read", "owner")),
+    "GET /v1/mirrors": ANY_KEY,
+    "POST /v1/buckets/<bucket>/mirrors": frozenset(("owner", "admin")),
+    "DELETE /v1/buckets/<bucket>/mirrors/<mirror_id>": frozenset(("owner", "admin")),
+    "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/verify": frozenset(("owner", "admin")),
+    "GET /v1/remotes": NOBODY_ELSE,
+    "PUT /v1/remotes/<name>": NOBODY_ELSE,
+    "DELETE /v1/remotes/<name>": NOBODY_ELSE,
     "PUT /v1/buckets/<bucket>/settings": ANY_KEY,
     "GET /v1/buckets/<bucket>/keys": frozenset(("owner", "admin")),
     "PUT /v1/buckets/<bucket>/keys/<key_id>": frozenset(("owner", "admin")),
@@ -304,6 +312,7 @@ def test_a_route_serves_only_clients_with_the_right(node: Node, row: str) -> Non
     method, _, route = row.partition(" ")
     path = route.replace("<bucket>", "b").replace("<rest:key>", "k").replace("<rest:file>", "f")
     path = path.replace("<task>", "scrub").replace("<key_id>", "DK1")
+    path = path.replace("<mirror_id>", "m").replace("<name>", "backup")
     served = {client for client in CLIENTS if node.ask(client, method, path) == 200}
     # An expired or a revoked key is refused also where a client without any key is served, but for
     # routes that ask for nothing.

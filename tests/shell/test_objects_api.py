@@ -490,9 +490,9 @@ def test_unknown_paths_are_not_found(client: Client, path: str) -> None:
 
 
 def test_every_error_has_a_status() -> None:
-    """An error class without an entry has the status of its base class. Errors of the configuration
-    and of its certificates never reach a client."""
-    at_start = ("dynamo.config.schema", "dynamo.node.certificates")
+    """An error class without an entry has the status of its base class. Errors that end the start
+    of a node never reach a client."""
+    at_start = ("dynamo.config.schema", "dynamo.node.certificates", "dynamo.node.data_directory")
     pending: list[type[BaseException]] = [DynamoError]
     while pending:
         kind = pending.pop()

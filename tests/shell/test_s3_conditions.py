@@ -8,6 +8,8 @@ import json
 
 import pytest
 
+from dynamo.coordinator.conditional import conditional_writes
+from dynamo.core.versions import record
 from tests.support.cluster import API_PORT
 from tests.support.s3 import MIB, S3Cluster, request_of
 
@@ -81,7 +83,9 @@ def test_a_repeated_request_gets_the_answer_of_its_first_try(s3, bucket):
     assert s3.get("again", bucket).status == 404
 
 
-def test_a_retry_gets_no_412_if_its_first_try_may_be_forgotten(s3, bucket):
+def test_a_retry_gets_no_412_if_its_first_try_may_be_forgotten(s3, bucket, monkeypatch):
+    for module in (record, conditional_writes):
+        monkeypatch.setattr(module, "REPLACED_IF_DECIDED_MAX", 32)
     path, mine = f"/{bucket}/busy", {**ABSENT, "amz-sdk-invocation-id": "mine"}
     etag = s3.ask("PUT", path, b"0", {**mine, "amz-sdk-request": "attempt=1"}).headers["etag"]
     for step in range(1, 35):

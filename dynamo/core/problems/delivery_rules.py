@@ -21,6 +21,9 @@ BEHIND_S = 300.0
 GAP_S = 86400.0
 """Seconds for which a gap in the feed is reported."""
 
+REFUSED_FEW = 3
+"""If a target has refused more files than these, and taken none since, it fails as a whole."""
+
 NOUNS = {"webhook": "webhook", "copy": "mirror"}
 
 _CHECK = {
@@ -52,7 +55,7 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
         "fails": (lambda d: fails(d) and not d.is_unreadable, _fails),
         "waits": (lambda d: fails(d) and d.is_unreadable, _unreadable),
         "unserved": (lambda d: d.state == "unserved", _unserved),
-        "refuses": (lambda d: d.refused > 0, _refuses),
+        "refuses": (lambda d: d.refused > 0 and not fails(d), _refuses),
         "behind": (lambda d: _is(d, "sending") and d.behind_s >= BEHIND_S, _behind),
         "gap": (lambda d: d.gap_ms > 0 and age_s(d.gap_ms) < GAP_S, _gap),
     }
@@ -70,7 +73,8 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
 
 def _is(delivery: DeliveryStatus, state: str) -> bool:
     """Return True if a delivery has a state, and not only because of the files that are refused."""
-    only_refused = 0 < delivery.waiting <= delivery.refused and not delivery.has_more
+    refused = min(delivery.refused, REFUSED_FEW) if state == "failing" else delivery.refused
+    only_refused = 0 < delivery.waiting <= refused and not delivery.has_more
     return delivery.state == state and not only_refused
 
 
