@@ -21,7 +21,7 @@ from collections import deque
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList, DeferredSemaphore
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredSemaphore
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -314,6 +314,9 @@ class PartitionPuller:
         except DynamoError as error:
             self.has_room = not isinstance(error, StorageFull)
             self._hold(pull.peer, error)
+            return
+        except CancelledError:
+            self._hold(pull.peer, "this node stops")
             return
         except Exception:
             self._hold(pull.peer, "copying a partition failed")
