@@ -127,7 +127,7 @@ class Coordinator:
             self.lister, writer.hybrid, writer.wall_ms, rng, self.write_back
         )
         self.conditional = ConditionalWriter(writer, self.versions, self.write_back, rng)
-        self.version_writer = VersionWriter(self.versions, writer, self._delete)
+        self.version_writer = VersionWriter(self.versions, writer, self.conditional, self._delete)
 
     async def create_bucket(
         self,

@@ -412,6 +412,19 @@ def version_reaches_one_owner_and_is_replaced(stage):
     stage.read("z")
 
 
+@situation("c", a=200, b=200, c=200, versionings=("Enabled",))
+def retry_of_a_plain_write_overlaps_its_first_try(stage):
+    stage.create("y", "a")
+    stage.reach("x", Merge="")
+    stage.put("x", "b", may_repeat=True)
+    stage.reach("y", Merge="", Prepare="")
+    stage.repeat("y", "b")
+    stage.reach("x")
+    stage.replace("z", "b", "c")
+    stage.reach("y")
+    stage.read("z")
+
+
 def repeat_after_others(stage, count):
     stage.step_s = 0.2  # The retry comes within a minute.
     stage.create("x", "a")

@@ -78,7 +78,7 @@ class Stage:
         cluster.found(*cluster.names)
         self.key, self.names = self._cast()
         self.waiting, self.step_s = [], STEP_S
-        self._reach = {}
+        self._reach, self._repeatable = {}, set()
         self._calls = {}
         self._statuses = {}
         self._requests = {}
@@ -147,7 +147,8 @@ class Stage:
 
     # Clients.
 
-    def put(self, at, name, *, wait=True):
+    def put(self, at, name, *, wait=True, may_repeat=False):
+        self._repeatable |= {name} if may_repeat else set()
         self._write(at, ClientCall(name, 0, 0, None, name), wait)
 
     def delete(self, at, name, *, wait=True):
@@ -173,6 +174,7 @@ class Stage:
         if request.needs is not None:
             etag = f'"{etag_of(request.needs.encode())}"'
             more["condition"] = write_condition(*((etag, None) if request.needs else (None, "*")))
+        if request.needs is not None or name in self._repeatable:
             write = name.encode().ljust(RETRY_KEY_BYTES)
             more["attempt"] = Attempt(write, first=is_first, is_retry=not is_first)
         if request.leaves:

@@ -46,6 +46,17 @@ MUTANTS = (
         versioning="Enabled",
     ),
     _without(
+        "plain-retry-without-a-round",
+        "With versioning, the retry of a plain write hides what has followed its first try.",
+        "retry_of_a_plain_write_overlaps_its_first_try",
+        Edit(
+            "dynamo.coordinator.versioning.version_writer:VersionWriter._may_meet_conditions",
+            "order.terms.is_exact",
+            "False",
+        ),
+        versioning="Enabled",
+    ),
+    _without(
         "place-without-etag",
         "A conditional version passes all plain writes with the stamp of its base.",
         "two_plain_writes_have_one_stamp",

@@ -11,12 +11,14 @@ from collections.abc import Awaitable, Callable
 import attrs
 from msgspec.structs import replace
 
-from dynamo.coordinator.requests import WriteOrder, WriteResult, stays, to_the_end
-from dynamo.coordinator.versioning.file_versions import FileVersions
+from dynamo.coordinator.conditional.conditional_writes import ConditionalOrder, ConditionalWriter
+from dynamo.coordinator.requests import Attempt, WriteOrder, WriteResult, stays, to_the_end
+from dynamo.coordinator.versioning.file_versions import FileVersions, VersionPlace
 from dynamo.coordinator.writes import RETRIED_S, WriteCoordinator
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import record_key, versioning_of
 from dynamo.errors import Replaced
+from dynamo.wire.protocol import CONDITIONAL_WRITES
 
 
 @attrs.define(eq=False)
@@ -25,6 +27,7 @@ class VersionWriter:
 
     versions: FileVersions
     writer: WriteCoordinator
+    conditional: ConditionalWriter
     delete: Callable[[WriteOrder], Awaitable[WriteResult]]
     """A function that deletes what a record shows."""
 
@@ -33,35 +36,68 @@ class VersionWriter:
         versioning, attempt = versioning_of(bucket.properties), order.attempt
         began = self.writer.clock.seconds()
         place = await self.versions.place(bucket.bucket_id, order.terms, key, versioning, attempt)
-        record = record_key(key, place.version_id).encode()
-        placed = replace(order, key=record, after=place.after)
         if not place.is_new:
-            if attempt is not None:
-                placed = replace(placed, attempt=replace(attempt, first=False))
-            written = await self.writer.write(placed)
-            return replace(written, version_id=place.version_id)
-        # Nobody else writes this record, so no other node has to be asked for stamps or dots.
-        terms = attrs.evolve(order.terms, keeps_latest=False)
-        placed = replace(placed, terms=terms, context={}, attempt=None)
+            return await self._store_at(key, order, place)
         if attempt is None:
-            written = await self.writer.write(placed)
-            return replace(written, version_id=place.version_id)
+            return await self._store_new(key, order, place)
 
-        async def store_once(write: bytes, *, is_first: bool) -> WriteResult:
+        async def store_once(attempt: Attempt) -> WriteResult:
             # Until all tries are compared, the nodes remember it if a client has deleted one.
             grace = self.writer.replication.grace
             since = grace.enter()
             try:
-                written, version_id = await self.writer.write(placed), place.version_id
-                if self.writer.clock.seconds() - began > RETRIED_S or not is_first:
-                    version_id = await self._keep_one_try(order, key, write, version_id)
-                return replace(written, version_id=version_id)
+                if attempt.first or not self._may_meet_conditions(order):
+                    written = await self._store_new(key, order, place)
+                else:
+                    written = await self._store_retry(bucket, key, order, attempt)
+                if self.writer.clock.seconds() - began > RETRIED_S or not attempt.first:
+                    kept = await self._keep_one_try(order, key, attempt.write, written.version_id)
+                    written = replace(written, version_id=kept)
+                return written
             finally:
                 grace.leave(since)
 
         # If the client leaves while a disk stands still, the version may be stored all the same.
         # Then it has to be compared with that of the client's next try.
-        return await to_the_end(store_once(attempt.write, is_first=attempt.first))
+        return await to_the_end(store_once(attempt))
+
+    async def _store_at(self, key: str, order: WriteOrder, place: VersionPlace) -> WriteResult:
+        """Store a version in a record that others may write too."""
+        attempt = order.attempt and replace(order.attempt, first=False)
+        record = record_key(key, place.version_id).encode()
+        placed = replace(order, key=record, after=place.after, attempt=attempt)
+        return replace(await self.writer.write(placed), version_id=place.version_id)
+
+    async def _store_new(self, key: str, order: WriteOrder, place: VersionPlace) -> WriteResult:
+        """Store a version in a new record. No other node has to be asked for stamps or dots."""
+        record = record_key(key, place.version_id).encode()
+        terms = attrs.evolve(order.terms, keeps_latest=False)
+        placed = replace(
+            order, key=record, after=place.after, terms=terms, context={}, attempt=None
+        )
+        return replace(await self.writer.write(placed), version_id=place.version_id)
+
+    def _may_meet_conditions(self, order: WriteOrder) -> bool:
+        """Return True if the file takes conditional writes, and the cluster has had one."""
+        protocol = self.writer.replication.view.protocol
+        return order.terms.is_exact and protocol.oldest >= CONDITIONAL_WRITES
+
+    async def _store_retry(
+        self, bucket: Bucket, key: str, order: WriteOrder, attempt: Attempt
+    ) -> WriteResult:
+        """Store a retry in turn with the conditional writes of its file."""
+        assert order.draft is not None
+        asked = ConditionalOrder(
+            settings=lambda: (bucket, order.terms),
+            key=key,
+            condition=lambda current: None,
+            attempt=attempt,
+            left=order.left,
+        )
+        found = await self.conditional.store_retry(asked, order.draft)
+        if isinstance(found, str):
+            return await self._store_at(key, order, VersionPlace(found, 0, False))
+        return found
 
     async def _keep_one_try(self, order: WriteOrder, key: str, write: bytes, made: str) -> str:
         """Delete the versions that several tries of a write have made, except the newest.
