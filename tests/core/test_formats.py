@@ -19,6 +19,8 @@ RELEASED = {
     "format 3": "b6ce3a9a226f5d73",
     "protocol 3": "1edbda819bd1dd48",
     "format 4": "260f8fe0bf2862e1",
+    "protocol 4": "3e5c1b7ed5df306d",
+    "format 5": "f29ca60e71028262",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
