@@ -159,10 +159,10 @@ def test_a_write_counts_as_readable_if_a_reachable_owner_has_it() -> None:
     (write,) = run.history.at["strict", "k"]
     write.ended = 1001.0
     checks = returned(run)
-    assert checks._is_there(write, ("n2",))
-    assert not checks._is_there(write, ("n1",))
+    assert checks._is_there(write, ("n2",), checks.rest.world.schedule.now)
+    assert not checks._is_there(write, ("n1",), checks.rest.world.schedule.now)
     run.live.spoiled["n1"] = LATER
-    assert not checks._is_there(write, ("n2",))
+    assert not checks._is_there(write, ("n2",), checks.rest.world.schedule.now)
 
 
 def test_a_wiped_drive_holds_no_versions() -> None:

@@ -178,7 +178,8 @@ def _rebuilt(
 ) -> DriveSnapshot:
     """Return a member's data directory after some tables have lost a range of their rows.
 
-    As with flipped bits, the body of a file is damaged only if one of the `others` has it.
+    As with flipped bits, a record or its body is damaged only if one of the `others` has it. A
+    node rightly answers 503 for a file whose only copy it has lost, until a client writes it.
     """
     engine = MemoryEngine()
     rebuild = Rebuild(None, engine, is_alone=False, copies=copies)
@@ -187,7 +188,7 @@ def _rebuilt(
         if keys and rng.random() < DAMAGED_PART:
             first, last = sorted(rng.choices(keys, k=2))
             rebuild.gaps[name].append(gap := Gap(first, last + b"\x00", "its pages are lost"))
-            keys = [key for key in keys if not gap.has(key) or _is_last_body(name, key, others)]
+            keys = [key for key in keys if not gap.has(key) or _is_last_copy(name, key, others)]
         if name == "meta":
             rebuild.meta = {key: table.values[key] for key in keys}
         elif name not in DERIVED:
@@ -200,8 +201,8 @@ def _rebuilt(
     return DriveSnapshot(engine.tables, before.chunks, engine.number())
 
 
-def _is_last_body(table: str, row: bytes, others: list[DiskView]) -> bool:
-    return table == "bodies" and all(other.get(table, row) is None for other in others)
+def _is_last_copy(table: str, row: bytes, others: list[DiskView]) -> bool:
+    return table in ("records", "bodies") and all(other.get(table, row) is None for other in others)
 
 
 def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:

@@ -133,10 +133,11 @@ class PendingHintChecks:
         """
         few = [row for row in rows if self._few(row, away)]
         nodes = [node for node in self.rest.world.running() if node not in away]
+        began = self.rest.world.schedule.now
         for shown in self._ask(self._places(few)[:PLACES_MAX], nodes):
             if shown.r != terms(shown.place[0], self.rest.live.members)[1]:
                 continue
-            lacking = self._lacking(shown, lambda v: self._is_there(v, away))
+            lacking = self._lacking(shown, lambda v: self._is_there(v, away, began))
             if lacking:
                 self._lost(lacking, shown, f"while {', '.join(away)} are cut off")
 
@@ -148,9 +149,9 @@ class PendingHintChecks:
         owners = self.rest.owners(row)
         return 0 < sum(owner not in away for owner in owners) < len(owners)
 
-    def _is_there(self, v: Write, away: Sequence[str]) -> bool:
-        """Return True if an owner that can be reached has had the version for some time."""
-        if v.ended + OVER_S > self.rest.world.schedule.now:
+    def _is_there(self, v: Write, away: Sequence[str], began: float) -> bool:
+        """Return True if an owner that can be reached had the version when the reads `began`."""
+        if v.ended + OVER_S > began:
             return False
         arrivals, since = self.rest.registry.arrivals, v.ended + OVER_S
         return any(
