@@ -415,6 +415,13 @@ def test_discarding_a_body_stops_after_a_number_of_bytes(clock: Clock, echo: Ech
     assert client.closed
 
 
+def test_a_client_can_send_the_rest_of_a_large_file_before_it_reads(client: Client) -> None:
+    data = request_bytes("POST", "/refuse", b"x" * 16_000_000)
+    client.send(data[:1000])
+    client.send(data[1000:-1])
+    assert not client.closed
+
+
 def test_discarding_a_body_stops_after_some_time(client: Client, clock: Clock) -> None:
     client.send(request_bytes("POST", "/refuse", b"x" * LARGE)[:1000])
     for _ in range(5):

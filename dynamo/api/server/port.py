@@ -56,9 +56,10 @@ class Port:
     """Seconds for which an unused connection stays open. A client that reads nothing of its
     response for as long is broken off."""
 
-    drain_bytes: int = 4 * 1024 * 1024
+    drain_bytes: int = 128 * 1024 * 1024
     drain_seconds: float = 5.0
-    """The limits for reading the rest of a request whose response was sent early."""
+    """The limits for reading the rest of a request whose response was sent early. Some clients
+    read it only when they have sent a whole file, and would see a broken pipe, not their 412."""
 
     budget: MemoryBudget
     """Limits the memory that all connections hold together."""
