@@ -108,6 +108,7 @@ def build_coordinator(
         clock=clock,
         defaults=parts.defaults,
         limits=_bucket_limits(parts.config),
+        rng=rng,
         tell=parts.tell,
         **timing,
     )

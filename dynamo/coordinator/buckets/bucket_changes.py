@@ -1,30 +1,34 @@
 """Operations on buckets: create, change, find and delete.
 
 The node that takes the client's request makes the change itself. It asks most members for the
-latest state of the bucket, derives the new state from it once, and sends that to all members
+latest state of the bucket, derives the new state from it, and sends that to all members
 (`dynamo.coordinator.buckets.bucket_register`). States can be merged in any order
 (`dynamo.core.versions.bucket`). So a message that arrives twice, or hours late, undoes nothing.
 
 If several clients create the same bucket at once, one of them must learn that it made the bucket.
 So a request first claims the bucket's next generation at one node, which grants it to one request
-only. A claim itself changes nothing.
+only. Requests that change the same bucket take turns (`dynamo.coordinator.buckets.bucket_turns`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
+from random import Random
 
 import attrs
 import msgspec
-from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
+from dynamo.coordinator.buckets.bucket_turns import BucketTurns, Derive
 from dynamo.coordinator.requests import Attempt, Defaults, require_client, stays
 from dynamo.core.access.bucket_limits import BucketLimits
 from dynamo.core.access.entries import ADMIN
+from dynamo.core.delivery.mirrors import REMOTE_MARK
 from dynamo.core.events.happenings import Tell, bucket_deleted, bucket_made, tell_nobody
 from dynamo.core.versions.bucket import (
     CLOSING,
@@ -32,14 +36,12 @@ from dynamo.core.versions.bucket import (
     GENERATIONS_MAX,
     Bucket,
     BucketProperties,
-    Claims,
     describe_name,
 )
 from dynamo.core.versions.hybrid_clock import HybridClock, wall_ms_of
 from dynamo.errors import (
     BadRequest,
     BucketExists,
-    DynamoError,
     NoSuchBucket,
     NotReady,
     QuorumNotMet,
@@ -57,10 +59,6 @@ from dynamo.wire.peer_messages import (
     PeerRequest,
 )
 
-SILENT_S = 0.3
-"""Seconds of silence after which another node is asked for the claim."""
-CLAIM_S = 2.0
-"""Seconds that a claim lasts. If its request fails, others can create the bucket after that."""
 AWAY_S = 1.0
 """Seconds for which a node that was away asks the others for a bucket that it knows."""
 
@@ -78,9 +76,10 @@ class BucketCoordinator:
     wall_ms: Callable[[], int]
     defaults: Defaults
     limits: BucketLimits
+    rng: Random
     tell: Tell = tell_nobody
     register: BucketRegister = attrs.field(init=False)
-    _claims: Claims = attrs.field(factory=lambda: Claims(CLAIM_S))
+    turns: BucketTurns = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.register = BucketRegister(
@@ -89,11 +88,14 @@ class BucketCoordinator:
             self.clock,
             lambda stamp: self.hybrid.observe(self.wall_ms(), stamp),
         )
+        self.turns = BucketTurns(
+            self.view, self.register, self.clock, self.hybrid, self.wall_ms, self.rng
+        )
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the functions that answer peers, for
         `dynamo.replica.local.LocalReplica.handlers`."""
-        return {BucketClaim: self._claimed, BucketForward: self.register.pass_on}
+        return {BucketClaim: self.turns.grant, BucketForward: self.register.pass_on}
 
     async def find(self, name: str) -> Bucket:
         """Return a bucket.
@@ -162,22 +164,21 @@ class BucketCoordinator:
             if known.is_there:
                 if not change:
                     raise BucketExists(name)
-                edited = properties if edit is None else edit(known.properties)
-                return await self._change(known, edited, attempt, until)
-            if known.generation == GENERATIONS_MAX:
-                raise BadRequest(
-                    "bucket_name_used_up",
-                    f"This name is used up, because {describe_name(name)} was made "
-                    f"{GENERATIONS_MAX} times. Use another name.",
-                )
+                with suppress(NoSuchBucket):
+                    edit = edit or (lambda _: properties)
+                    changed = await self._change(known, edit, attempt, until, left)
+                    return BucketClaimReply(self.view.name, changed, False)
+                continue  # The bucket was deleted meanwhile.
+            _require_generation(known)
             stamp = self._stamp(known)
             # Other entries are never changed, or only one request can create them.
-            may_have_rivals = not known.is_entry or name == ADMIN
+            may_have_rivals = not known.is_entry or name == ADMIN or name.startswith(REMOTE_MARK)
             intent = known.intend(stamp) if may_have_rivals else known
             # The clock of this machine may be behind. The stamp follows those of the others.
             wanted = _remember(intent.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
             self._require_room(known, wanted)
-            node = await self._claim(wanted)
+            claim = BucketClaim(name, wanted.generation, f"{self.view.name}/{stamp}")
+            node = await self.turns.claim(name, claim)
             if node is not None and (not may_have_rivals or await self._announce(intent, until)):
                 # Some members may now store this state. A retry with another state could create the
                 # bucket twice, so this request tries no other.
@@ -211,19 +212,20 @@ class BucketCoordinator:
             # That try may have told only some members.
             await self.register.publish(known, until)
             return known
-        texts = edit(known.properties)
-        # Only the documents get the new stamp. So a change of other properties that is made at the
-        # same time is kept.
-        after = max([known.last_stamp, *(each.stamp for each in known.properties.documents)])
-        stamp = self.hybrid.tick(self.wall_ms(), after=after)
-        properties = known.properties.with_documents(stamp, texts)
-        if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
-            raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
-        changed = _remember(known.change(known.stamp, properties), attempt, stamp)
-        if CLOSING not in texts:  # A bucket can also be deleted if there is no room.
-            self._require_room(known, changed)
-        await self.register.publish(changed, until)
-        return changed
+
+        async def derive(state: Bucket, stamp: int) -> Bucket:
+            texts = edit(state.properties)
+            properties = state.properties.with_documents(stamp, texts)
+            if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
+                raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
+            # Only the documents get the new stamp. So a node of an earlier release, which takes no
+            # turn, can change other properties at the same time.
+            changed = _remember(state.change(state.stamp, properties), attempt, stamp)
+            if CLOSING not in texts:  # A bucket can also be deleted if there is no room.
+                self._require_room(state, changed)
+            return changed
+
+        return await self._take_turn(known, derive, until, left)
 
     async def delete(
         self,
@@ -312,23 +314,40 @@ class BucketCoordinator:
         return BucketClaimReply(self.view.name, known, is_new)
 
     async def _change(
-        self, known: Bucket, properties: BucketProperties, attempt: Attempt | None, until: float
-    ) -> BucketClaimReply:
-        """Give a bucket these properties. Its owner and its documents stay.
+        self,
+        known: Bucket,
+        edit: Callable[[BucketProperties], BucketProperties],
+        attempt: Attempt | None,
+        until: float,
+        left: Callable[[], bool],
+    ) -> Bucket:
+        """Change the properties of a bucket by `edit`. Its owner and its documents stay.
 
         All members are told even if nothing changes. An earlier request that set the same
         properties may have reached only some of them.
         """
-        wanted, stamp = known.change(known.stamp, known.properties), self._stamp(known)
-        properties = msgspec.structs.replace(
-            properties, owner=known.properties.owner, documents=known.properties.documents
-        )
-        if known.properties != properties:
-            await self._require_copies(known, properties)
-            wanted = known.change(stamp, properties)
-        wanted = _remember(wanted, attempt, stamp)
+
+        async def derive(state: Bucket, stamp: int) -> Bucket:
+            before = state.properties
+            wanted = msgspec.structs.replace(
+                edit(before), owner=before.owner, documents=before.documents
+            )
+            await self._require_copies(state, wanted)
+            changed = state.change(state.stamp if wanted == before else stamp, wanted)
+            return _remember(changed, attempt, stamp)
+
+        if not known.is_entry:
+            return await self._take_turn(known, derive, until, left)
+        # An entry is replaced as a whole, so the later of two changes may simply win.
+        wanted = await derive(known, self._stamp(known))
         await self.register.publish(wanted, until)
-        return BucketClaimReply(self.view.name, wanted, False)
+        return wanted
+
+    async def _take_turn(
+        self, known: Bucket, derive: Derive, until: float, left: Callable[[], bool]
+    ) -> Bucket:
+        read = partial(self._latest, known.name, until, left)
+        return await self.turns.change(known, derive, until, read)
 
     async def _require_copies(self, known: Bucket, properties: BucketProperties) -> None:
         """Raise `NotReady` if a bucket would get fewer copies while a member may need them.
@@ -347,44 +366,26 @@ class BucketCoordinator:
                 "Then the bucket can have fewer. `dynamo status` shows the progress."
             )
 
-    async def _claim(self, wanted: Bucket) -> str | None:
-        """Claim the right to create a bucket. Return the node that granted it, None if it was
-        refused."""
-        op = BucketClaim(wanted.name, wanted.generation, f"{self.view.name}/{wanted.stamp}")
-        for node in self.register.ranking(wanted.name):
-            if node == self.view.name:
-                break
-            if not self.view.is_healthy(node):
-                continue
-            try:
-                reply = await self.view.replica(node).call(op).addTimeout(SILENT_S, self.clock)
-            except TimeoutError:
-                self.view.report_request(node, False)
-                continue
-            except DynamoError:
-                continue
-            assert isinstance(reply, BucketClaimReply)
-            return node if reply.new else None
-        return self.view.name if self._claimed(op).new else None
-
     async def _announce(self, intent: Bucket, until: float) -> bool:
         """Tell most members the intent to create a bucket. Return False if one of them knows that
         another request has created it meanwhile."""
         return (await self.register.spread(intent, until)).generation == intent.generation
-
-    def _claimed(self, op: BucketClaim) -> BucketClaimReply:
-        """Grant or refuse the claim to create a generation of a bucket. Handles `BucketClaim`."""
-        known = self.buckets.get(op.name)
-        new = known.generation < op.generation and self._claims.grant(
-            op.name, op.generation, op.request, self.clock.seconds()
-        )
-        return BucketClaimReply(self.view.name, known, new)
 
     def _stamp(self, known: Bucket) -> int:
         return self.hybrid.tick(self.wall_ms(), after=known.last_stamp)
 
     def _deadline(self) -> float:
         return self.clock.seconds() + self.defaults.timeout
+
+
+def _require_generation(known: Bucket) -> None:
+    """Raise `BadRequest` if a name has no generation left."""
+    if known.generation == GENERATIONS_MAX:
+        raise BadRequest(
+            "bucket_name_used_up",
+            f"This name is used up, because {describe_name(known.name)} was made "
+            f"{GENERATIONS_MAX} times. Use another name.",
+        )
 
 
 def _earlier_stamp(known: Bucket, attempt: Attempt | None) -> int | None:

@@ -113,8 +113,8 @@ class BucketRegister:
         theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
         return _merged([bucket, self.buckets.get(bucket.name), *theirs])
 
-    async def publish(self, bucket: Bucket, until: float) -> None:
-        """Tell all members the new state of a bucket.
+    async def publish(self, bucket: Bucket, until: float) -> Bucket:
+        """Tell all members the new state of a bucket. Return it merged with those of most members.
 
         Return when most members of the ring have it on disk, and every other member that is up has
         it or was reminded to catch up. Raises `QuorumNotMet` at `until`, in seconds of the clock.
@@ -128,7 +128,9 @@ class BucketRegister:
             raise _too_few(
                 "change", bucket.name, answered, f"{why}; the change may still take effect"
             )
+        held = _merged([bucket, *(_state(bucket.name, reply) for reply in poll.answers.values())])
         await self._leave_behind(poll)
+        return held
 
     def pass_on(self, op: BucketForward) -> Deferred[PeerReply]:
         """Tell a member a bucket's state, for another node that cannot reach the member."""

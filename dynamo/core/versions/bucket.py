@@ -18,8 +18,9 @@ to create the bucket, with its stamp. A change ranks its own creation above the 
 A client that got no answer may repeat a change with the same retry key. So a state remembers the
 last changes that had one (`Bucket.changes`), also those of earlier generations.
 
-The *documents* of a bucket, such as its rules for lifecycle, each have a stamp of their own. So
-clients that change different documents at the same time do not undo each other's changes.
+The *documents* of a bucket, such as its rules for lifecycle, each have a stamp of their own. All
+other properties share one. So requests take *turns* to change a bucket, and a state remembers the
+latest turn.
 """
 
 from __future__ import annotations
@@ -61,6 +62,13 @@ CHANGES_MAX = 16
 
 INTENT = b"create"
 """The id under which `Bucket.changes` has the stamp of the latest intent to create the bucket."""
+
+TURN = b"turn"
+"""The id under which `Bucket.changes` has the stamp of the latest turn to change the bucket
+(`dynamo.coordinator.buckets.bucket_turns`)."""
+
+_PROPERTIES = ""
+"""Among the names of documents, this one stands for all other properties of a bucket."""
 
 DOCUMENTS_BYTES_MAX = 128 * 1024
 """Size of all documents of a bucket together, in bytes. Every member keeps them in memory."""
@@ -187,6 +195,16 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return max(self.stamp, self._made_unrivalled)
 
     @property
+    def revision(self) -> int:
+        """Return the highest stamp of the properties and the documents."""
+        return max([self.stamp, *(each.stamp for each in self.properties.documents)])
+
+    @property
+    def last_turn(self) -> int:
+        """Return the stamp that the next turn to change the bucket has to exceed."""
+        return max(self.last_stamp, self.revision, dict(self.changes).get(TURN, 0))
+
+    @property
     def _made_unrivalled(self) -> int:
         """The stamp with which this creation ranks above all others that were intended.
 
@@ -203,6 +221,38 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def intend(self, stamp: int) -> Bucket:
         """Return the same state, which says that a creation with this stamp may follow."""
         return self.with_change(INTENT, stamp)
+
+    def with_turn(self, stamp: int) -> Bucket:
+        """Return the same state, which says that a change with this stamp may follow."""
+        taken = self.with_change(TURN, stamp)
+        if taken._made_unrivalled == self._made_unrivalled:
+            return taken
+        # The turn has pushed an old intent out of `changes`.
+        return msgspec.structs.replace(taken, made=self._made_unrivalled)
+
+    def is_like(self, other: Bucket) -> bool:
+        """Return True if two states differ at most in the changes that they remember."""
+        return msgspec.structs.replace(self, changes=other.changes) == other
+
+    def has_overtaken(self, changed: Bucket, turn: int) -> bool:
+        """Return True if this state knows of a request that may undo the change of a turn."""
+        if self.generations_gone >= changed.generation:
+            return False  # The change counts as made before the deletion.
+        return self.last_turn > turn or self.made > changed.made
+
+    def parts_of(self, stamp: int) -> frozenset[str]:
+        """Return the names of the parts that the change with this stamp has set, for `restamp`."""
+        stamps = {_PROPERTIES: self.stamp, **{d.name: d.stamp for d in self.properties.documents}}
+        return frozenset(name for name, each in stamps.items() if each == stamp)
+
+    def restamp(self, parts: frozenset[str], stamp: int) -> Bucket:
+        """Return the same state with a later stamp for these parts."""
+        texts = {name: self.properties.document(name) for name in parts - {_PROPERTIES}}
+        return msgspec.structs.replace(
+            self,
+            stamp=stamp if _PROPERTIES in parts else self.stamp,
+            properties=self.properties.with_documents(stamp, texts),
+        )
 
     def create(self, stamp: int, wall_ms: int, properties: BucketProperties) -> Bucket:
         """Return the state that starts the next generation. The bucket must not exist."""
@@ -286,8 +336,8 @@ def _bucket_id(generation: int, name: str) -> bytes:
 class Claims:
     """Claims of requests on the next generation of a bucket, as one node grants them.
 
-    A request that wants to create a bucket asks several nodes for a claim. A claim expires after
-    `seconds`, so that a failed request does not block the name for long.
+    A claim expires after `seconds`, so that a failed request does not block the name for long. A
+    claim on the next change has the bucket's revision in place of a generation.
     """
 
     def __init__(self, seconds: float) -> None:
