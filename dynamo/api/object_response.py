@@ -17,7 +17,7 @@ from wsgiref.handlers import format_date_time
 import msgspec
 
 from dynamo.api.reading.conditions import OF_READS
-from dynamo.api.reading.metadata import HIDDEN_MARK, HTTP_MARK, STORED
+from dynamo.api.reading.metadata import STORED
 from dynamo.api.server.conditional import applies, evaluate, parse_range
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
@@ -26,6 +26,7 @@ from dynamo.coordinator.requests import ReadResult
 from dynamo.coordinator.secrets.encryption import KEY_META
 from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.metadata import HIDDEN_MARK, HTTP_MARK
 from dynamo.core.versions.record import Version
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
 

@@ -1,15 +1,10 @@
-"""The headers that are stored with a file, in the form of `Version.meta`.
-
-    NAME        the client's own metadata. Each API has its prefix for these headers.
-    :NAME       a header of HTTP that a GET returns unchanged
-    ::NAME      metadata of this store, such as a checksum
-
-No header's name may contain a colon, so the kinds cannot clash.
-"""
+"""The headers that are stored with a file, in the form of `dynamo.core.versions.metadata`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+
+from dynamo.core.versions.metadata import HTTP_MARK
 
 STORED = {
     b"cache-control": b"Cache-Control",
@@ -20,8 +15,6 @@ STORED = {
 }
 """Headers of HTTP that are stored with a file. Content-Type is stored apart."""
 
-HTTP_MARK = ":"
-HIDDEN_MARK = "::"
 CONTENT_ENCODING = ":content-encoding"
 
 

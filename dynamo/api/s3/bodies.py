@@ -22,9 +22,9 @@ import msgspec
 from dynamo.api.reading.digests import CheckedBody, Checksum, Claim, decode_digest
 from dynamo.api.s3.checksums import HEADER, SIZES, encoded, new_checksum
 from dynamo.api.s3.errors import S3Error
-from dynamo.api.s3.store import CHECKSUM_MARK
 from dynamo.coordinator.requests import ByteSource
 from dynamo.core.access.signature_v4 import FrameSigner
+from dynamo.core.versions.metadata import CHECKSUM_MARK
 from dynamo.storage.disk.worker_threads import Run
 
 LINE_BYTES_MAX = 1024

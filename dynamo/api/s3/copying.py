@@ -8,7 +8,6 @@ from urllib.parse import unquote_to_bytes
 
 from dynamo.api.object_response import timestamp
 from dynamo.api.reading.conditions import OF_WRITES, quote_tags
-from dynamo.api.reading.metadata import HIDDEN_MARK
 from dynamo.api.s3.bodies import ObjectBody, SentDigests
 from dynamo.api.s3.call import S3Call, check_version_id
 from dynamo.api.s3.checksums import DEFAULT, checksum_type, read_algorithm
@@ -19,7 +18,6 @@ from dynamo.api.s3.retention.notes import read_notes
 from dynamo.api.s3.rights.owners import require_owner
 from dynamo.api.s3.rights.stored import Place, find_allowed
 from dynamo.api.s3.store import (
-    CHECKSUM_MARK,
     S3Store,
     checksums_of,
     etag_of,
@@ -44,6 +42,7 @@ from dynamo.coordinator.secrets.encryption import (
 from dynamo.coordinator.uploads import StoredBody, StreamedBody
 from dynamo.core.retention.tags import tags_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.metadata import CHECKSUM_MARK, shown_meta
 from dynamo.core.versions.names import check_bucket, check_key, decode_text
 from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
@@ -78,8 +77,7 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     if replaces:
         kind, meta = call.header("content-type") or DEFAULT_TYPE, stored_meta(call.fields)
     else:
-        shown = (each for each in version.meta.items() if not each[0].startswith(HIDDEN_MARK))
-        kind, meta = version.content_type, dict(shown)
+        kind, meta = version.content_type, shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
     if key is None:
         key = default_key(bucket)
@@ -213,7 +211,7 @@ async def _copied_upload(
             meta[KEY_META] = await encryption.wrap(content_key, key)
         etag = etag_of(version.etag)
         return Upload(
-            body=_stored_body(found, version),
+            body=StoredBody.of(version, found.replicas),
             content_type=kind,
             meta=meta,
             describe=lambda: {"etag": etag},
@@ -227,11 +225,6 @@ async def _copied_upload(
         key=key,
         describe=partial(body.describe, key),
     )
-
-
-def _stored_body(found: ReadResult, version: Version) -> StoredBody:
-    """Return the content of a version for another object, without reading its chunks."""
-    return StoredBody.of(version, found.replicas)
 
 
 def _is_replaced(call: S3Call, header: str) -> bool:

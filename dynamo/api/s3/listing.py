@@ -12,10 +12,11 @@ from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import checksum_type
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.rights.owners import owners_in
-from dynamo.api.s3.store import CHECKSUM_MARK, READS, S3Store, etag_of
+from dynamo.api.s3.store import READS, S3Store, etag_of
 from dynamo.api.s3.xml import Name, element, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.coordinator.requests import ListEntry, Page
+from dynamo.core.versions.metadata import CHECKSUM_MARK
 
 KEYS_MAX = 1000
 

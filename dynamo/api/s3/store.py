@@ -9,13 +9,14 @@ import attrs
 
 from dynamo.api.object_response import http_date
 from dynamo.api.reading.conditions import OF_READS
-from dynamo.api.reading.metadata import CONTENT_ENCODING, HIDDEN_MARK, read_meta
+from dynamo.api.reading.metadata import CONTENT_ENCODING, read_meta
 from dynamo.api.s3.errors import S3Error
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ReadResult, RequestOptions
 from dynamo.core.access.entries import StoredKey
 from dynamo.core.versions.file_versions import NULL, is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.metadata import CHECKSUM_MARK
 from dynamo.core.versions.parts import etag_of as etag_of
 from dynamo.core.versions.record import Version
 from dynamo.delivery.service import DeliveryService
@@ -30,8 +31,6 @@ node."""
 META = b"x-amz-meta-"
 META_BYTES_MAX = 2048
 """Size of the names and values of a client's metadata. AWS has the same limit."""
-
-CHECKSUM_MARK = HIDDEN_MARK + "checksum-"
 
 
 @attrs.frozen

@@ -12,11 +12,11 @@ from dynamo.coordinator.secrets.encryption import CLUSTER_KEY, KEY_META, default
 from dynamo.coordinator.uploads import StoredBody, StreamedBody
 from dynamo.core.versions.file_versions import FileVersion
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.metadata import CHECKSUM_MARK, HIDDEN_MARK, shown_meta
 from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
 
 PAGE = 1000
-_HIDDEN, _CHECKSUM = "::", "::checksum-"
 
 
 @attrs.define
@@ -56,8 +56,7 @@ def written_ms(found: FileVersion) -> int:
 
 
 def _as_seen(version: Version) -> tuple[object, ...]:
-    shown = {name: text for name, text in version.meta.items() if not name.startswith(_HIDDEN)}
-    return version.etag, version.size, version.content_type, shown
+    return version.etag, version.size, version.content_type, shown_meta(version.meta)
 
 
 async def pasts_of_files(
@@ -97,9 +96,11 @@ def upload_again(
     shares_chunks = bool(version.chunks) and (key is None or KEY_META in version.meta)
 
     def is_kept(name: str, text: str) -> bool:
-        if name.startswith(_CHECKSUM):
+        if name.startswith(CHECKSUM_MARK):
             return shares_chunks or "-" not in text  # With a hyphen, it is one of the parts.
-        return not name.startswith(_HIDDEN) or (shares_chunks and name in (KEY_META, PARTS_META))
+        if name in (KEY_META, PARTS_META):
+            return shares_chunks
+        return not name.startswith(HIDDEN_MARK)
 
     body: StoredBody | StreamedBody
     if shares_chunks:

@@ -15,6 +15,7 @@ import attrs
 from dynamo.coordinator.secrets.encryption import key_kind
 from dynamo.core.retention.tags import tags_of
 from dynamo.core.versions.file_versions import NULL
+from dynamo.core.versions.metadata import HTTP_MARK, shown_meta
 from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
 from dynamo.delivery.connection import TargetAnswer
@@ -178,9 +179,9 @@ def label_of(original: Original) -> str:
 def headers_of(version: Version) -> dict[bytes, bytes]:
     """Return the headers with the type and the metadata of a version."""
     texts = {b"content-type": version.content_type or "binary/octet-stream"}
-    for name, text in version.meta.items():
-        if not name.startswith("::"):
-            texts[name[1:].encode() if name.startswith(":") else META + name.encode()] = text
+    for name, text in shown_meta(version.meta).items():
+        prefix = b"" if name.startswith(HTTP_MARK) else META
+        texts[prefix + name.removeprefix(HTTP_MARK).encode()] = text
     texts.pop(LABEL, None)
     return {name: re.sub("[\r\n\0]", " ", text).encode() for name, text in texts.items()}
 

@@ -14,7 +14,6 @@ import attrs
 
 from dynamo.api.parameters import read_attempt
 from dynamo.api.reading.conditions import OF_WRITES
-from dynamo.api.reading.metadata import HIDDEN_MARK
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import (
     DEFAULT,
@@ -41,7 +40,6 @@ from dynamo.api.s3.multipart.pending import (
 from dynamo.api.s3.retention.lifecycle import abort_headers, expiration_headers
 from dynamo.api.s3.retention.notes import read_notes
 from dynamo.api.s3.store import (
-    CHECKSUM_MARK,
     READS,
     WRITES,
     S3Store,
@@ -57,6 +55,7 @@ from dynamo.coordinator.requests import Attempt, Upload, WriteResult, to_the_end
 from dynamo.coordinator.secrets.encryption import default_key
 from dynamo.coordinator.unfinished_uploads import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.core.versions.file_versions import versioning_of
+from dynamo.core.versions.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.core.versions.parts import PARTS_META, Part, encode_parts
 from dynamo.core.versions.record import RETRY_KEY_BYTES, Version
 from dynamo.core.versions.upload_names import list_key, make_upload_id, marker, split_marker

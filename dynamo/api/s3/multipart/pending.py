@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 
 import attrs
 
-from dynamo.api.reading.metadata import HIDDEN_MARK
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.checksums import DEFAULT, ChecksumType
 from dynamo.api.s3.errors import S3Error
-from dynamo.api.s3.store import CHECKSUM_MARK, READS, WRITES, S3Store
+from dynamo.api.s3.store import READS, WRITES, S3Store
 from dynamo.coordinator.requests import Attempt, ListEntry, Upload, to_the_end
+from dynamo.core.versions.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.core.versions.record import Version
 from dynamo.core.versions.upload_names import MARKERS, marker, parts_prefix, split_marker
 from dynamo.errors import NoSuchFile
