@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+from functools import partial
 
 import pytest
 
@@ -143,6 +144,73 @@ def test_each_object_of_a_delete_has_its_own_condition(s3, bucket):
     assert answer.texts("Deleted/Key") == ["many-1"]
     assert answer.texts("Error/Code") == ["PreconditionFailed"]
     assert [s3.get(f"many-{n}", bucket).status for n in (1, 2)] == [404, 200]
+
+
+DELETE_CONDITIONS = [
+    ("If-Match", "ETag", "etag", '"other"'),
+    ("x-amz-if-match-size", "Size", "content-length", "9"),
+    (
+        "x-amz-if-match-last-modified-time",
+        "LastModifiedTime",
+        "last-modified",
+        "2015-01-01T00:00:00Z",
+    ),
+]
+"""Each condition as a header and as an element, the header that shows it, and a wrong value."""
+
+
+def delete_if(s3, bucket, key, condition, value, *, is_bulk, version=""):
+    """Delete an object with a condition. Return the code of the error, or ""."""
+    header, name = condition[:2]
+    if not is_bulk:
+        query = version and f"?versionId={version}"
+        return s3.ask("DELETE", f"/{bucket}/{key}{query}", headers={header: value}).code
+    named = version and f"<VersionId>{version}</VersionId>"
+    body = f"<Delete><Object><Key>{key}</Key>{named}<{name}>{value}</{name}></Object></Delete>"
+    answer = s3.ask("POST", f"/{bucket}?delete", body.encode(), checked(body.encode()))
+    return answer.code or answer.text("Error/Code") or ""
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("condition", DELETE_CONDITIONS[1:], ids=["size", "time"])
+def test_a_delete_can_depend_on_the_size_and_the_time(s3, bucket, condition, is_bulk):
+    delete = partial(delete_if, s3, bucket, condition=condition, is_bulk=is_bulk)
+    s3.put("sized", b"", bucket)
+    right, wrong = s3.get("sized", bucket).headers[condition[2]], condition[3]
+    assert delete("sized", value=wrong) == "PreconditionFailed"
+    assert delete("sized", value="soon") == "InvalidArgument"
+    assert s3.get("sized", bucket).status == 200
+    assert delete("sized", value=right) == ""
+    assert s3.get("sized", bucket).status == 404
+    assert delete("sized", value=right) == ("" if bucket == "plain" else "PreconditionFailed")
+    assert delete("never", value=wrong) == ""
+    assert s3.ask("GET", f"/{bucket}?versions&prefix=never").texts("DeleteMarker/Key") == []
+
+
+def test_all_conditions_of_a_delete_must_hold(s3):
+    etag = s3.put("both", b"1").headers["etag"]
+    for tag, size, status in ((etag, "2", 412), ('"other"', "1", 412), (etag, "1", 204)):
+        headers = {"If-Match": tag, "x-amz-if-match-size": size}
+        assert s3.ask("DELETE", "/box/both", headers=headers).status == status
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("condition", DELETE_CONDITIONS, ids=["etag", "size", "time"])
+def test_a_condition_applies_to_the_version_that_a_delete_names(s3, condition, is_bulk):
+    s3.make_bucket("named")
+    set_versioning(s3, "named", "Enabled")
+    delete = partial(delete_if, s3, "named", "k", condition, is_bulk=is_bulk)
+    s3.put("k", b"old", "named")
+    shown = s3.get("k", "named").headers
+    old, right = shown["x-amz-version-id"], shown[condition[2]]
+    marker = s3.ask("DELETE", "/named/k").headers["x-amz-version-id"]
+    s3.put("k", b"the newest", "named")
+    assert delete(right, version=marker) == "PreconditionFailed"
+    assert delete(condition[3], version=old) == "PreconditionFailed"
+    assert s3.ask("GET", f"/named/k?versionId={old}").body == b"old"
+    assert [delete(right, version=old) for _ in range(2)] == ["", ""]
+    assert s3.ask("GET", f"/named/k?versionId={old}").status == 404
+    assert s3.get("k", "named").body == b"the newest"
 
 
 def test_a_change_of_tags_leaves_the_place_of_a_conditional_version(s3, bucket):

@@ -169,3 +169,10 @@ def test_a_group_of_uploads_ends_although_its_names_have_the_last_character(
         s3.begin(f"group/\U0010ffff{number}", "grouped")
     listed = s3.ask("GET", "/grouped?uploads&delimiter=/")
     assert listed.texts("CommonPrefixes/Prefix") == ["group/"]
+
+
+def test_a_malformed_checksum_is_refused_before_the_parts_are_compared(s3: S3Cluster) -> None:
+    upload = s3.begin("malformed", x_amz_checksum_algorithm="SHA256")
+    etags = {1: upload.put(1, b"part")}
+    assert upload.complete(etags).error == (400, "InvalidRequest"), "no checksum of the part"
+    assert upload.complete(etags, x_amz_checksum_sha256="bad").error == (400, "BadDigest")

@@ -339,7 +339,7 @@ def test_a_bulk_delete_that_may_work_later_is_tried_again(
         ("DELETE", "/kept?annotation&annotationName=a", {}),
         ("DELETE", "?invented-next-year", {}),
         ("DELETE", "/kept?%20", {}),
-        ("DELETE", "/kept", {"x-amz-if-match-size": "1"}),
+        ("PUT", "/kept", {"x-amz-if-match-size": "1"}),
         ("POST", "/kept?uploads", {"If-None-Match": "*"}),
         ("DELETE", "/kept", {"If-None-Match": "*"}),
         ("DELETE", "/kept?versionId=null", {"If-Match": "*"}),

@@ -6,18 +6,23 @@ removes it for good, unless a lock protects it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from xml.etree import ElementTree
 
 import attrs
 
 from dynamo.api.parameters import read_attempt
-from dynamo.api.reading.conditions import admit_condition, has_tags, quote_tags
 from dynamo.api.s3.call import S3Call, check_object_key
+from dynamo.api.s3.delete_conditions import (
+    ELEMENTS,
+    HEADERS,
+    Expected,
+    expected_by_element,
+    expected_by_headers,
+)
 from dynamo.api.s3.errors import S3Error, code_of
 from dynamo.api.s3.retention.object_lock import may_bypass, require_unlocked
-from dynamo.api.s3.store import READS, WRITES, S3Store, etag_of, version_headers
+from dynamo.api.s3.store import READS, WRITES, S3Store, version_headers
 from dynamo.api.s3.uploads import read_document, refuse_unsupported
 from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
@@ -25,9 +30,9 @@ from dynamo.coordinator.requests import require_recent_read
 from dynamo.coordinator.unfinished_uploads import gather
 from dynamo.coordinator.versioning.version_changes import remove_version
 from dynamo.core.retention.object_lock import can_lock
-from dynamo.core.versions.conditions import Condition, if_present
+from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.file_versions import NULL, is_delete_marker, is_id, versioning_of
-from dynamo.errors import QuorumNotMet, Replaced
+from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, Replaced
 
 DELETE_MAX = 1000
 """Objects that one request can delete."""
@@ -49,9 +54,9 @@ class Deleted:
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or one of its versions. It is no error if there is none."""
     call.request.access.require("write", call.bucket, call.key)
-    refuse_unsupported(call, heeded=(b"if-match",))
-    if_match, bypass = call.header("if-match"), may_bypass(call)
-    done = await _delete(store, call, call.key, call.version_id, if_match, bypass=bypass)
+    refuse_unsupported(call, heeded=HEADERS)
+    expected, bypass = expected_by_headers(call), may_bypass(call)
+    done = await _delete(store, call, call.key, call.version_id, expected, bypass=bypass)
     headers = version_headers(done.marker_id or done.version_id)
     if done.marker_id:
         headers.append((b"X-Amz-Delete-Marker", b"true"))
@@ -59,37 +64,74 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 
 async def _delete(
-    store: S3Store, call: S3Call, key: str, version_id: str, if_match: str | None, *, bypass: bool
+    store: S3Store,
+    call: S3Call,
+    key: str,
+    version_id: str,
+    expected: Expected | None,
+    *,
+    bypass: bool,
 ) -> Deleted:
-    left: Callable[[], bool] = call.request.has_client_left
-    attempt = read_attempt(call.request)
-    if version_id and if_match is not None:
+    if expected is not None and expected.tells_of_content:
+        action = "GetObjectVersion" if version_id else "GetObject"
+        call.request.access.require(action, call.bucket, key)
+    if version_id:
+        return await _delete_version(store, call, key, version_id, expected, bypass=bypass)
+    try:
+        written = await store.coordinator.delete(
+            call.bucket,
+            key,
+            options=WRITES,
+            condition=None if expected is None else expected.judge,
+            attempt=read_attempt(call.request),
+            left=call.request.has_client_left,
+        )
+    except Replaced:  # An earlier try deleted the object, and it was stored anew since.
+        return Deleted()
+    except NoSuchFile:
+        if expected is None or expected.etags is not None:
+            raise
+        # As on AWS, a size or a time is no reason to fail if there is nothing to delete.
+        found = await store.coordinator.get(call.bucket, key, options=READS)
+        if any(map(is_delete_marker, found.record.versions)):
+            raise _not_as_expected() from None
+        return Deleted()
+    return Deleted(marker_id=written.version_id)
+
+
+async def _delete_version(
+    store: S3Store,
+    call: S3Call,
+    key: str,
+    version_id: str,
+    expected: Expected | None,
+    *,
+    bypass: bool,
+) -> Deleted:
+    """Delete a version for good. Its content never changes, so a read can test a condition."""
+    if expected is not None and _is_replaceable(call.known_bucket.properties, version_id):
         raise S3Error(
             501,
             "NotImplemented",
-            "A condition applies only to the current version. Leave out the id.",
+            "A condition cannot name the version null, as writes replace it. Leave out the id.",
         )
-    if not version_id:
-        condition = _condition(call, key, if_match)
-        try:
-            written = await store.coordinator.delete(
-                call.bucket, key, options=WRITES, condition=condition, attempt=attempt, left=left
-            )
-        except Replaced:  # An earlier try deleted the object, and it was stored anew since.
-            return Deleted()
-        return Deleted(marker_id=written.version_id)
-    left = require_recent_read(store.coordinator.buckets.clock, left)
+    attempt = read_attempt(call.request)
+    left = require_recent_read(store.coordinator.buckets.clock, call.request.has_client_left)
     try:
         found = await store.coordinator.get(call.bucket, key, options=READS, version_id=version_id)
     except QuorumNotMet as error:
+        if expected is not None:
+            raise
         return await _delete_unread(store, call, key, version_id, error)
     live = found.record.siblings()
     if not live:
         return Deleted(version_id)
+    if expected is not None and (is_delete_marker(live[0]) or expected.judge(live[0])):
+        raise _not_as_expected()
     require_unlocked(store, live[0], bypass=bypass)
     properties = found.bucket.properties
-    with suppress(Replaced):  # As above.
-        if version_id == NULL and versioning_of(properties) != "Enabled":
+    with suppress(Replaced):  # As in `_delete`.
+        if expected is None and _is_replaceable(properties, version_id):
             # Nobody can lock this version. A write may replace it, and a late try of this request
             # must not delete that one.
             await store.coordinator.delete(
@@ -106,11 +148,15 @@ async def _delete(
     return Deleted(version_id)
 
 
-def _condition(call: S3Call, key: str, if_match: str | None) -> Condition | None:
-    """Return the condition of a delete. As on AWS, `*` fails with 412 if there is no object."""
-    if if_match is not None and not has_tags(if_match):
-        return if_present
-    return admit_condition(call.request, call.bucket, key, quote_tags(if_match), None, etag_of)
+def _is_replaceable(properties: BucketProperties, version_id: str) -> bool:
+    """Return True if a write can make another version with this id."""
+    return version_id == NULL and versioning_of(properties) != "Enabled"
+
+
+def _not_as_expected() -> PreconditionFailed:
+    return PreconditionFailed(
+        "The version is not as the request's condition expects, so it was not deleted."
+    )
 
 
 async def _delete_unread(
@@ -162,9 +208,7 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
     for each in asked:
         if not child_text(each, "Key"):
             raise S3Error(400, "MalformedXML", "Each Object needs a Key.")
-        require_only(each, "Key", "VersionId", "ETag", "Size", "LastModifiedTime")
-        if any(each.find(name) is not None for name in ("Size", "LastModifiedTime")):
-            raise S3Error(501, "NotImplemented", "The only condition on a DELETE is the ETag.")
+        require_only(each, "Key", "VersionId", *ELEMENTS)
     await store.coordinator.find_bucket(call.bucket)
     is_quiet, bypass = (child_text(root, "Quiet") or "").lower() == "true", may_bypass(call)
     missed: list[Exception] = []
@@ -198,7 +242,9 @@ async def _delete_one(
         call.request.access.require(action, call.bucket, key)
         if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
             raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-        done = await _delete(store, call, key, version_id, child_text(asked, "ETag"), bypass=bypass)
+        done = await _delete(
+            store, call, key, version_id, expected_by_element(asked), bypass=bypass
+        )
     except Exception as error:
         status, code = code_of(error)
         if code == "NoSuchBucket" or status == 500:

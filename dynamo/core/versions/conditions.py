@@ -23,11 +23,6 @@ def if_absent(current: Version | None) -> Refusal | None:
     return None if current is None else "differs"
 
 
-def if_present(current: Version | None) -> Refusal | None:
-    """Allow a write only if there is a file."""
-    return "differs" if current is None else None
-
-
 def refusal_id(write: bytes, refusal: Refusal) -> bytes:
     """Return the id under which `Record.replaced` remembers that a request was refused."""
     return _MARKS[refusal] + write[: REFUSAL_BYTES - 1]

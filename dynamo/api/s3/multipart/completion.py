@@ -175,6 +175,7 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     """
     call.request.access.require("write", call.bucket, call.key)
     refuse_unsupported(call, heeded=OF_WRITES)
+    claimed_checksums(call.fields)  # Refuse a malformed checksum before all parts are read.
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
     return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
 
