@@ -137,6 +137,7 @@ class FormsApi:
             context=context,
             options=_OPTIONS,
             expect="present",
+            condition=request.access.guards.get((bucket, key)),
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
@@ -252,6 +253,7 @@ class FormsApi:
             context=context,
             options=_OPTIONS,
             expect=expect,
+            condition=request.access.guards.get((bucket, key)),
             attempt=read_attempt(request),
             left=request.has_client_left,
         )

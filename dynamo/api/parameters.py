@@ -21,7 +21,7 @@ from dynamo.core.query import (
     count_parameters,
     parse_query,
 )
-from dynamo.core.versions.conditions import Condition
+from dynamo.core.versions.conditions import Condition, with_guard
 from dynamo.core.versions.record import RETRY_KEY_BYTES
 from dynamo.errors import BadRequest, NotOffered
 
@@ -98,10 +98,13 @@ def read_count(name: str, text: str, most: int) -> int:
 
 
 def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
-    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None."""
+    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None.
+
+    It includes the guard that the client's right may depend on.
+    """
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
-        return None
+        return request.access.guards.get((bucket, key))
     given = [request.header(name) for name in (b"if-match", b"if-none-match")]
     tags = [each for each in given if each is not None and each.strip() != "*"]
     if not all(map(is_tag_list, tags)):
@@ -110,7 +113,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
         raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
     if tags:
         request.access.require("read", bucket, key)  # The answer tells something of the content.
-    return write_condition(given[0], given[1])
+    return with_guard(write_condition(given[0], given[1]), request.access.guards.get((bucket, key)))
 
 
 def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: Container[bytes]) -> None:

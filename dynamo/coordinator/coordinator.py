@@ -52,7 +52,7 @@ from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.conditions import Condition
+from dynamo.core.versions.conditions import Condition, Guard
 from dynamo.core.versions.file_versions import (
     NULL,
     is_delete_marker,
@@ -282,7 +282,7 @@ class Coordinator:
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
         asked = None
-        if condition is not None:
+        if condition is not None and self._is_heeded(condition, found):
             asked = self._conditional_order(found, key, options, condition, attempt, left)
             await self.conditional.check(asked, is_large=length is None or length > INLINE_MAX)
         write = self.bodies.write_id(attempt) if asked is None else asked.write
@@ -309,6 +309,12 @@ class Coordinator:
             self.bodies.discard(received)  # The earlier try has stored its own chunks.
         await self.closing.require_open(found)
         return written
+
+    def _is_heeded(self, condition: Condition, bucket: Bucket) -> bool:
+        """Return False for a guard in a bucket that takes no conditions."""
+        if not isinstance(condition, Guard):
+            return True
+        return self.conditional.is_offered(self.terms(bucket, STRICT, "write"))
 
     def _conditional_order(
         self,
@@ -391,12 +397,13 @@ class Coordinator:
         delete that version for good.
         """
         found, terms = await self._resolve_request(bucket, options, "delete")
-        if condition is not None:
+        if expect != "any":
+            await self._expect(found, key, options, expect, attempt)
+        # Only a guard comes with a context, and a context spares newer versions by itself.
+        if condition is not None and context is None and self._is_heeded(condition, found):
             asked = self._conditional_order(found, key, options, condition, attempt, left)
             await self.conditional.check(asked, is_large=False)
             return await to_the_end(self.conditional.write(asked, None))
-        if expect != "any":
-            await self._expect(found, key, options, expect, attempt)
         raw = record_key(key, version_id or NULL).encode()
         order = WriteOrder(found.bucket_id, raw, None, context, terms, attempt, left)
         if version_id or not _keeps_versions(found, key):

@@ -142,8 +142,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.api.parameters:read_condition",
-                "return write_condition(given[0], given[1])",
-                "return None",
+                "write_condition(given[0], given[1])",
+                "None",
             ),
         ),
     ),

@@ -15,6 +15,7 @@ import pytest
 from twisted.internet.protocol import ClientFactory
 from twisted.internet.testing import AccumulatingProtocol
 
+from dynamo.api.access.gate import Gate
 from dynamo.api.server.request import Request
 from dynamo.core.access.signature_v2 import sign_old
 from tests.support.cluster import API_PORT, S3_PORT
@@ -172,6 +173,43 @@ def test_write_in_an_acl_spares_the_files_of_others(users: Users, owner: str, us
         )
         assert is_kept == (user not in (owner, "main")), (way, answer)
         assert (b"belongs to somebody else" in answer.body) == is_kept, (way, answer)
+
+
+@pytest.mark.parametrize("own_condition", [{}, {"If-Match": "*"}])
+def test_a_guest_spares_a_file_that_came_after_the_look(users, monkeypatch, own_condition):
+    async def find_nothing(bucket, key):
+        return []
+
+    monkeypatch.setattr(Gate, "find_file", staticmethod(find_nothing))
+    bucket, public = users.make_bucket(x_amz_acl="public-read-write"), {"x-amz-acl": "public-read"}
+    users.ask("main", "PUT", f"{bucket}/source", b"new", public)
+    users.ask("main", "PUT", f"{bucket}/k", b"old")
+    for method, path, body, headers, port in ways_to_change(bucket, "k"):
+        if method == "POST" and own_condition:
+            continue
+        answer = users.ask("alt", method, path, body, headers | own_condition, port)
+        assert answer.status == 412 if own_condition else b"belongs to somebody" in answer.body
+        assert users.ask("main", "GET", f"{bucket}/k").body == b"old", (method, path)
+
+
+def test_of_guests_who_store_one_name_at_once_one_wins(users: Users) -> None:
+    path = users.make_bucket(x_amz_acl="public-read-write") + "/k"
+    keys = [users.keys[name] for name in ("alt", "third")]
+    headers = [{"Authorization": f"Bearer {key['id']}.{key['secret']}"} for key in keys]
+    answers = users.s3.send_together(*(request_of("PUT", path, b"x", each) for each in headers))
+    assert sorted(answer.error for answer in answers) == [(200, ""), (403, "AccessDenied")]
+    assert users.can("GET", path) == ("alt" if answers[0].status == 200 else "third")
+
+
+def test_a_guest_writes_into_a_bucket_that_takes_no_conditions(users: Users) -> None:
+    assert users.ask("main", "PUT", "/v1/buckets/sloppy", port=API_PORT).status == 201
+    opened = users.ask("main", "PUT", "/sloppy?acl", headers={"x-amz-acl": "public-read-write"})
+    assert opened.status == 200
+    assert users.can("PUT", "/sloppy/k") == "main"
+    assert [users.ask("alt", each, "/sloppy/new").status for each in ("PUT", "DELETE")] == [
+        200,
+        204,
+    ]
 
 
 @pytest.mark.parametrize("is_taken", [False, True])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import attrs
 
@@ -26,6 +27,7 @@ from dynamo.core.query import (
     find_values,
 )
 from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.conditions import Guard
 from dynamo.core.versions.names import (
     decode_bucket,
     decode_key,
@@ -262,17 +264,13 @@ class LimitedAccess(RequestAccess):
         if asked.need == "configure" and self._client is ADMIN:
             return
         allowed = self._is_allowed(action, bucket, key, stored, now)
-        if not allowed and asked.replaces:
-            self._explain_to_guest(bucket, key)
+        if not allowed and asked.replaces and self.is_guest_writer(bucket, key):
+            guard = Guard(partial(_is_own, self._client.key_id), partial(_taken, self.key_id))
+            if (bucket, key) not in self._free_keys:
+                raise guard.error()
+            allowed = self._is_allowed(action, bucket, key, stored, now, is_key_free=True)
+            self.guards = {**self.guards, (bucket, key): guard}
         _require(allowed, self._client, _WORDS[asked.need])
-
-    def _explain_to_guest(self, bucket: str, key: str) -> None:
-        if self.is_guest_writer(bucket, key) and (bucket, key) not in self._free_keys:
-            raise AccessDenied(
-                "access_denied" if self.key_id else "no_credentials",
-                "This file belongs to somebody else. The bucket's ACL only allows to store new "
-                "files, and to change one's own. Choose another name.",
-            )
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:
         known = self._gate.buckets.get(bucket)
@@ -292,15 +290,10 @@ class LimitedAccess(RequestAccess):
         if isinstance(body, StreamingBody):
             body.after_wait = look_again
         versions = await self._gate.find_file(bucket, key)
-        if all(map(self._is_own, versions)):
+        if all(_is_own(self._client.key_id, version) for version in versions):
             self._free_keys |= {(bucket, key)}
         else:
             self._free_keys -= {(bucket, key)}
-
-    def _is_own(self, version: Version) -> bool:
-        rights = stored_rights(version)
-        acl = None if rights is None else rights.acl
-        return acl is not None and acl.owner == self._client.key_id
 
     def is_allowed(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
@@ -308,7 +301,13 @@ class LimitedAccess(RequestAccess):
         return self._is_allowed(action, bucket, key, stored, self._gate.credentials.wall_clock())
 
     def _is_allowed(
-        self, action: str, bucket: str, key: str, stored: StoredRights | None, now: float
+        self,
+        action: str,
+        bucket: str,
+        key: str,
+        stored: StoredRights | None,
+        now: float,
+        is_key_free: bool = False,
     ) -> bool:
         """Return True if the client may do this. `now` is the time for the conditions of a policy,
         in seconds since the epoch."""
@@ -331,7 +330,7 @@ class LimitedAccess(RequestAccess):
                 ),
                 stored=None if stored is None else stored.acl,
                 is_own_upload=stored is not None and stored.is_own_upload,
-                is_key_free=(bucket, key) in self._free_keys,
+                is_key_free=is_key_free,
             ),
         )
 
@@ -380,6 +379,22 @@ class LimitedAccess(RequestAccess):
         if self._client is ADMIN:
             return True
         return bool(self.key_id) and self._gate.table.has_any_right(self.key_id, bucket)
+
+
+def _is_own(key_id: str | None, version: Version) -> bool:
+    """Return True if a version belongs to this access key."""
+    rights = stored_rights(version)
+    acl = None if rights is None else rights.acl
+    return acl is not None and acl.owner == key_id
+
+
+def _taken(key_id: str) -> AccessDenied:
+    """Return the error for a guest who would replace or delete the file of somebody else."""
+    return AccessDenied(
+        "access_denied" if key_id else "no_credentials",
+        "This file belongs to somebody else. The bucket's ACL only allows to store new files, and "
+        "to change one's own. Choose another name.",
+    )
 
 
 def _require(allowed: bool, client: Client, what: str, credential: str = AN_ACCESS_KEY) -> None:

@@ -173,7 +173,10 @@ class _Restore:
             await _require_change(self.request.access, "DeleteObject", self.bucket, key)
             _require_versioning(await self.coordinator.find_bucket(self.bucket))
             left = self.request.has_client_left
-            await self.coordinator.delete(self.bucket, key, options=STRICT, left=left)
+            guard = self.request.access.guards.get((self.bucket, key))
+            await self.coordinator.delete(
+                self.bucket, key, options=STRICT, condition=guard, left=left
+            )
         return told
 
     async def _write_again(self, key: str, version_id: str) -> dict[str, Any]:
@@ -192,8 +195,10 @@ class _Restore:
         if self.wanted.dry_run:
             return {}
         upload = upload_again(self.coordinator, found, version, notes)
-        left = self.request.has_client_left
-        written = await self.coordinator.put(self.bucket, key, upload, options=STRICT, left=left)
+        left, guard = self.request.has_client_left, access.guards.get((self.bucket, key))
+        written = await self.coordinator.put(
+            self.bucket, key, upload, options=STRICT, condition=guard, left=left
+        )
         return {"id": written.version_id}
 
     def _notes(self, bucket: Bucket, key: str, old: Version) -> dict[str, str]:

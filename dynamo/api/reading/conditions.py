@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from dynamo.api.server.conditional import write_condition
 from dynamo.api.server.request import Request
-from dynamo.core.versions.conditions import Condition
+from dynamo.core.versions.conditions import Condition, with_guard
 
 OF_WRITES = frozenset((b"if-match", b"if-none-match"))
 """The headers with conditions that a write can heed."""
@@ -33,7 +33,8 @@ def admit_condition(
     """
     if has_tags(if_match) or has_tags(if_none_match):
         request.access.require("GetObject", bucket, key)
-    return write_condition(if_match, if_none_match, shown)
+    guard = request.access.guards.get((bucket, key))
+    return with_guard(write_condition(if_match, if_none_match, shown), guard)
 
 
 def has_tags(header: str | None) -> bool:

@@ -31,6 +31,7 @@ from dynamo.coordinator.unfinished_uploads import gather
 from dynamo.coordinator.versioning.version_changes import remove_version
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import BucketProperties
+from dynamo.core.versions.conditions import with_guard
 from dynamo.core.versions.file_versions import NULL, is_delete_marker, is_id, versioning_of
 from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, Replaced
 
@@ -77,12 +78,13 @@ async def _delete(
         call.request.access.require(action, call.bucket, key)
     if version_id:
         return await _delete_version(store, call, key, version_id, expected, bypass=bypass)
+    guard = call.request.access.guards.get((call.bucket, key))
     try:
         written = await store.coordinator.delete(
             call.bucket,
             key,
             options=WRITES,
-            condition=None if expected is None else expected.judge,
+            condition=with_guard(None if expected is None else expected.judge, guard),
             attempt=read_attempt(call.request),
             left=call.request.has_client_left,
         )

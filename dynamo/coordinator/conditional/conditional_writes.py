@@ -25,7 +25,7 @@ from dynamo.core.quorum import majority
 from dynamo.core.versions import isolated_writes, proposals
 from dynamo.core.versions.ballots import BallotClock
 from dynamo.core.versions.bucket import Bucket
-from dynamo.core.versions.conditions import Condition, Refusal, earlier_refusal
+from dynamo.core.versions.conditions import Condition, Guard, Refusal, earlier_refusal
 from dynamo.core.versions.file_versions import (
     FileVersion,
     make_delete_marker,
@@ -105,6 +105,11 @@ class ConditionalWriter:
     rng: Random
     _ballots: BallotClock = attrs.field(factory=BallotClock)
     _turns: KeyLocks = attrs.field(factory=KeyLocks)
+
+    def is_offered(self, terms: QuorumOptions) -> bool:
+        """Return True if a write with these options can have a condition."""
+        protocol = self.writer.replication.view.protocol
+        return terms.is_exact and protocol.all_speak(CONDITIONAL_WRITES)
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
         """Refuse an order before its body is read, if that is possible and saves much.
@@ -229,7 +234,7 @@ class ConditionalWriter:
         refusal = earlier_refusal(known, request.order.write)
         if refusal is not None:
             await self._confirm(one)
-            raise _error(refusal, bucket, order.key)
+            raise _error(refusal, bucket, order)
         may_have_proposal = request.has_proposed or order.may_be_repeated
         if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
             raise NotReady(
@@ -253,7 +258,7 @@ class ConditionalWriter:
             await one.decide(
                 proposals.propose_refusal(one.blank, request.order.write, refusal, stamp)
             )
-        raise _error(refusal, bucket, order.key)
+        raise _error(refusal, bucket, order)
 
     async def _propose(
         self, request: _Request, bucket: Bucket, one: Round, newest: FileVersion | None
@@ -354,7 +359,7 @@ class ConditionalWriter:
             finally:
                 grace.leave(since)
         if refusal is not None:
-            raise _error(refusal, bucket, order.key)
+            raise _error(refusal, bucket, order)
 
     async def _newest(self, bucket: Bucket, key: str, terms: QuorumOptions) -> FileVersion | None:
         return (await self.versions.newest(bucket, self._for_reads(terms), key))[0]
@@ -369,9 +374,11 @@ def _current(newest: FileVersion | None) -> Version | None:
     return None if newest is None or newest.is_delete_marker else newest.version
 
 
-def _error(refusal: Refusal, bucket: Bucket, key: str) -> Exception:
+def _error(refusal: Refusal, bucket: Bucket, order: ConditionalOrder) -> Exception:
+    if isinstance(order.condition, Guard):
+        return order.condition.error()
     if refusal == "missing":
-        return NoSuchFile(bucket.name, key)
+        return NoSuchFile(bucket.name, order.key)
     return PreconditionFailed(
         "The file is not as the request's condition expects, so nothing was changed. Read the "
         "file, and decide again."
