@@ -12,6 +12,7 @@ from dynamo.core.access.bucket_rules import ACL
 from dynamo.core.access.signature_v4 import FrameSigner
 from dynamo.core.retention.tags import tags_of
 from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.conditions import Guard
 from dynamo.core.versions.documents import text_of
 from dynamo.core.versions.record import Version
 
@@ -53,6 +54,10 @@ class RequestAccess:
 
     is_provisional = False
     """True if a handler must ask `confirm` just before it changes something."""
+
+    guards: Mapping[tuple[str, str], Guard] = {}
+    """The conditions that a change must have, by bucket and key, if `require` has allowed it only
+    because no file of somebody else was there."""
 
     def require(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
