@@ -10,9 +10,9 @@ from dynamo.core.delivery.mirrors import Remote
 from dynamo.core.delivery.offers import Offer, Offers, Reply
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from tests.shell.test_mirrors import md5_of
-from tests.shell.test_s3_access import Users
 from tests.support.cluster import API_PORT
 from tests.support.receiver import URL
+from tests.support.s3_users import Users
 from tests.support.sites import VERSIONING
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
@@ -11,7 +12,7 @@ import attrs
 
 from dynamo.api.access.credentials import Client
 from dynamo.api.server.request import Request
-from dynamo.core.access.policy_conditions import KEYS_OF_CLIENTS, KEYS_OF_TAGS
+from dynamo.core.access.policy_conditions import KEYS_OF_CLIENTS, KEYS_OF_TAGS, read_seconds
 from dynamo.core.query import (
     find_values,
 )
@@ -36,7 +37,20 @@ _PARAMETERS = {
 }
 """Condition keys that ask for a parameter of the query."""
 
+MAKES_NO_OBJECT = b":makes-no-object"
+"""Marks the beginning and the parts of an upload for `show_to_policy`. No header has this name."""
+
+_DAY_S = 24 * 3600
 _EXISTING_TAG, _REQUEST_TAG = KEYS_OF_TAGS
+
+
+def show_to_policy(request: Request, headers: Mapping[bytes, bytes | None]) -> None:
+    """Let a policy judge a request as if it had these headers, and lacked those with None.
+
+    This is for values that a request has in its body, or that an earlier request has sent.
+    """
+    shown = {**request.head.fields, **headers}
+    request.head.fields = {name: value for name, value in shown.items() if value is not None}
 
 
 @attrs.define(eq=False)
@@ -67,6 +81,10 @@ class ConditionValues:
             return tuple(self._requested_tags)
         if key == "s3:prefix" and self.prefix is not None:
             return (self.prefix,)
+        if key == "s3:objectcreationoperation":
+            return ("false" if MAKES_NO_OBJECT in self.request.head.fields else "true",)
+        if key == "s3:object-lock-remaining-retention-days":
+            return _one(self._retention_days())
         if key in _PARAMETERS:
             return _one(self._parameter(_PARAMETERS[key]))
         if key in _HEADERS or key.startswith("s3:x-amz-"):
@@ -104,6 +122,14 @@ class ConditionValues:
         if key == "s3:signatureage" and signed.made is not None:
             return str(int((self.now - signed.made) * 1000))
         return None
+
+    def _retention_days(self) -> str | None:
+        """Return the days of the retention that the request sets. A day that has begun counts."""
+        text = self._header(_HEADERS["s3:object-lock-retain-until-date"]) or ""
+        try:
+            return str(math.ceil((read_seconds(text.strip()) - self.now) / _DAY_S))
+        except (ValueError, OverflowError):
+            return None
 
     def _header(self, name: bytes) -> str | None:
         value = self.request.head.fields.get(name)

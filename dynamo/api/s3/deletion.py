@@ -11,6 +11,7 @@ from xml.etree import ElementTree
 
 import attrs
 
+from dynamo.api.access.condition_values import show_to_policy
 from dynamo.api.parameters import read_attempt
 from dynamo.api.s3.call import S3Call, check_object_key
 from dynamo.api.s3.delete_conditions import (
@@ -241,6 +242,8 @@ async def _delete_one(
     try:
         action = "DeleteObjectVersion" if version_id else "DeleteObject"
         await call.request.access.look_at_file(call.bucket, check_object_key(key))
+        etag = child_text(asked, "ETag")
+        show_to_policy(call.request, {b"if-match": None if etag is None else etag.encode()})
         call.request.access.require(action, call.bucket, key)
         if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
             raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")

@@ -52,6 +52,7 @@ KEYS = frozenset(
         "s3:x-amz-server-side-encryption-customer-algorithm",
         *("s3:x-amz-website-redirect-location", "s3:x-amz-object-ownership"),
         *("s3:object-lock-mode", "s3:object-lock-retain-until-date", "s3:object-lock-legal-hold"),
+        *("s3:object-lock-remaining-retention-days", "s3:objectcreationoperation"),
         "s3:requestobjecttagkeys",
     )
 )
@@ -272,7 +273,7 @@ def _is_wide(network: IPv4Network | IPv6Network) -> bool:
     return network.prefixlen < WIDE_BITS[network.version] and not network.is_private
 
 
-def _seconds(text: str) -> float:
+def read_seconds(text: str) -> float:
     """Return a time in seconds since the epoch. Raise `ValueError` if it is none."""
     if text.replace(".", "", 1).isdigit():
         return float(text)
@@ -318,7 +319,7 @@ OPERATORS: dict[str, tuple[Test, Callable[[str], bool]]] = {
     "IpAddress": (_is_in_network, partial(_is_valid, _network)),
     **{
         kind + name: (_comparing(read, compare), partial(_is_valid, read))
-        for kind, read in (("Numeric", float), ("Date", _seconds))
+        for kind, read in (("Numeric", float), ("Date", read_seconds))
         for name, compare in COMPARISONS.items()
     },
 }

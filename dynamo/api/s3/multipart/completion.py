@@ -6,6 +6,7 @@ import base64
 import hashlib
 import re
 from collections.abc import Sequence
+from functools import partial
 from itertools import pairwise
 from typing import get_args
 from xml.etree import ElementTree
@@ -37,6 +38,7 @@ from dynamo.api.s3.multipart.pending import (
     part_checksum,
     store_for_upload,
 )
+from dynamo.api.s3.multipart.rights import require_beginning, require_going_on
 from dynamo.api.s3.retention.lifecycle import abort_headers, expiration_headers
 from dynamo.api.s3.retention.notes import read_notes
 from dynamo.api.s3.store import (
@@ -91,11 +93,11 @@ async def create(store: S3Store, call: S3Call) -> Answer:
 
     If the same request comes again, because its answer was lost, the answer names the same upload.
     """
-    call.request.access.require("write", call.bucket, call.key)
+    meta = require_beginning(call)
     refuse_unsupported(call, makes_object=True)
     key, chosen = read_key(call), _read_choice(call)
     bucket = call.known_bucket
-    meta = stored_meta(call.fields)
+    meta |= stored_meta(call.fields)
     if chosen is not None:
         meta[CHECKSUM_META] = " ".join(chosen)
     upload = Upload(
@@ -173,7 +175,7 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     parts it fails, because the object does not consist of these. If the client disconnects after
     the object was stored, the upload is deleted all the same.
     """
-    call.request.access.require("write", call.bucket, call.key)
+    await require_going_on(call, partial(_find_upload_or_object, store, call), makes_object=True)
     refuse_unsupported(call, heeded=OF_WRITES)
     claimed_checksums(call.fields)  # Refuse a malformed checksum before all parts are read.
     data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
@@ -360,6 +362,17 @@ def _check_size(call: S3Call, size: int) -> None:
     expected = call.header("x-amz-mp-object-size")
     if expected is not None and expected.strip() != str(size):
         raise _invalid(f"The parts have {size} bytes, but x-amz-mp-object-size is {expected}.")
+
+
+async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
+    """Return the version that stores the upload, or else the one that the upload has made."""
+    try:
+        return (await find_upload(store, call)).version
+    except S3Error:
+        done = await _find_made_object(store, call)
+        if done is None:
+            raise
+        return done[0]
 
 
 async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:

@@ -23,6 +23,7 @@ from dynamo.api.s3.multipart.pending import (
     find_upload,
     store_for_upload,
 )
+from dynamo.api.s3.multipart.rights import require_going_on
 from dynamo.api.s3.objects import written_headers
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_upload
@@ -40,7 +41,11 @@ _RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
 
 async def put_part(store: S3Store, call: S3Call) -> Answer:
     """Store one part. A part that is sent again replaces the earlier one."""
-    call.request.access.require("write", call.bucket, call.key)
+
+    async def find() -> Version:
+        return (await find_upload(store, call)).version
+
+    await require_going_on(call, find, makes_object=False)
     number = call.number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
         raise S3Error(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+from dynamo.api.access.condition_values import show_to_policy
 from dynamo.api.object_response import timestamp
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.errors import S3Error
@@ -111,14 +112,16 @@ async def get_retention(store: S3Store, call: S3Call) -> Answer:
 
 async def put_retention(store: S3Store, call: S3Call) -> Answer:
     """Change the retention of an object, if the present one allows it."""
-    found, _ = await find_allowed(store, call)
-    _require_lock(found.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), "Retention")
     refuse_others(root, "Mode", "RetainUntilDate")
     mode, until = child_text(root, "Mode"), child_text(root, "RetainUntilDate")
     new = None
     if mode is not None or until is not None:
         new = Retention(_read_mode(mode), read_date(until or "", "MalformedXML"))
+    shown = (None, None) if new is None else (new.mode.encode(), timestamp(new.until_ms).encode())
+    show_to_policy(call.request, {LOCK_MODE.encode(): shown[0], _UNTIL.encode(): shown[1]})
+    found, _ = await find_allowed(store, call)
+    _require_lock(found.bucket)
     now_ms, bypass = _now_ms(store), may_bypass(call)
     if new is not None:
         _require_future(new, now_ms)
@@ -144,13 +147,14 @@ async def get_legal_hold(store: S3Store, call: S3Call) -> Answer:
 
 async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
     """Begin or end a legal hold."""
-    found, _ = await find_allowed(store, call)
-    _require_lock(found.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), "LegalHold")
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
         raise _malformed("The Status of a legal hold is ON or OFF.")
     text = status
+    show_to_policy(call.request, {LOCK_HOLD.encode(): text.encode()})
+    found, _ = await find_allowed(store, call)
+    _require_lock(found.bucket)
     version_id = await change_stored(store, call, found, lambda _: {LEGAL_HOLD: text})
     return Answer(200, version_headers(version_id))
 

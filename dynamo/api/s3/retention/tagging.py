@@ -5,6 +5,7 @@ from __future__ import annotations
 from urllib.parse import parse_qsl
 from xml.etree import ElementTree
 
+from dynamo.api.access.condition_values import show_to_policy
 from dynamo.api.s3.call import S3Call
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.s3.rights.stored import change_stored, find_allowed
@@ -39,8 +40,7 @@ async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
 async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
     """Replace the tags of an object."""
     tags = await _read_body(store, call, OBJECT_TAGS_MAX)
-    # A bucket policy may have conditions on the tags, and finds them where an upload has them.
-    call.request.head.fields[HEADER.encode()] = tags.encode()
+    show_to_policy(call.request, {HEADER.encode(): tags.encode()})
     return await _change(store, call, tags, 200)
 
 
