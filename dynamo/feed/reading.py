@@ -27,7 +27,7 @@ from dynamo.core.feed.position import (
 )
 from dynamo.core.phrases import spoken_time
 from dynamo.core.ring.hosts import hosts_of
-from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.file_versions import NULL, versioning_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.errors import NotOffered, NotReady, PositionExpired
@@ -137,7 +137,12 @@ class FeedReader:
             raise NotOffered(f"A feed needs release 0.3 or later on all nodes. Upgrade {older}.")
         # With the spare time, the bucket changes about once a day.
         text = str(now_ms + self.keep_ms + self.keep_ms // 7)
-        return await coordinator.change_documents(name, lambda _: {LISTENED: text})
+
+        def prolong(known: BucketProperties) -> dict[str, str]:
+            # Another reader may have been faster.
+            return {} if listened_until_ms(known) >= now_ms + self.keep_ms else {LISTENED: text}
+
+        return await coordinator.change_documents(name, prolong)
 
     async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
         """Return the position at the present ends of the logs, before or behind all files."""
@@ -198,19 +203,46 @@ class FeedReader:
         await self._settle(page, is_waiting)
         first, remembered = take_orders(news, position.order, limit)
         looker = Looker(coordinator, bucket, scope, page, set(news), remembered, is_late)
-        until = self._clock.seconds() + WORK_S
-        while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
-            async with self._turns:
-                page.take(await looker.look(files))
-            await self._sleep(0)  # A node that is alone has not waited for anybody.
+        await self._look(looker)
         behind, has_more = page.finish(first + limit, asked_ms)
-        if page.is_held_up and not (page.has_moved or has_more):
-            raise NotReady(f"The feed cannot go on now. {looker.why_held or 'A node is silent.'}")
         # A member that has named entries will not wake the reader, so it is asked once more.
         pause_s = SETTLE_S if any(log.entries for log in page.logs.values()) else ASK_AGAIN_S
         if page.is_held_up or any(n not in news and is_there(coordinator.view, n) for n in members):
             pause_s = RETRY_S
-        return _Outcome(_changes_of(page, bucket, first, asked_ms), behind, has_more, pause_s)
+        outcome = _Outcome(_changes_of(page, bucket, first, asked_ms), behind, has_more, pause_s)
+        if looker.why_held and len(outcome.changes) < limit:
+            outcome = await self._read_ahead(looker, outcome, limit - len(outcome.changes))
+        if page.is_held_up and not (page.has_moved or outcome.has_more):
+            raise NotReady(f"The feed cannot go on now. {looker.why_held or 'A node is silent.'}")
+        return outcome
+
+    async def _look(self, looker: Looker) -> None:
+        """Look at the files of a page, until it is complete or its time is over."""
+        page, until = looker.page, self._clock.seconds() + WORK_S
+        while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
+            async with self._turns:
+                page.take(await looker.look(files))
+            await self._sleep(0)  # A node that is alone has not waited for anybody.
+
+    async def _read_ahead(self, held: Looker, before: _Outcome, limit: int) -> _Outcome:
+        """Add to the outcome of a page the changes behind the files at which its logs wait."""
+        start, scope = held.page.place_ahead(before.position), held.scope
+        if not start.read:
+            return before
+        news = await self._fetch_news(start, scope, limit, is_waiting=False)
+        waiting = {name: each for name, each in news.items() if tag_of(name) in start.read}
+        page = PageWork(
+            start, waiting, set(waiting), limit, with_minor=scope.with_minor, is_ahead=True
+        )
+        await self._settle(page, is_waiting=False)
+        first, remembered = take_orders(news, start.order, limit)
+        await self._look(attrs.evolve(held, page=page, members=set(news), order=remembered))
+        position, has_more = page.finish_ahead(before.position, first + limit)
+        found = _changes_of(page, held.bucket, first, self.coordinator.writer.wall_ms())
+        newer = {change.key for change in found}
+        changes = (*(each for each in before.changes if each.key not in newer), *found)
+        # A reader that gets changes from here must not believe that it has all.
+        return _Outcome(changes, position, before.has_more or has_more or bool(found), RETRY_S)
 
     async def _settle(self, page: PageWork, is_waiting: bool) -> None:
         """Wait until the youngest entry of a page is old enough."""

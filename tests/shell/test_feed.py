@@ -5,6 +5,7 @@ import json
 import pytest
 
 from dynamo.core.feed.listening import KEEP_S
+from dynamo.core.feed.position import Scope, decode_position
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
 from dynamo.core.versions.record import EMPTY, make_draft
@@ -311,6 +312,32 @@ def test_a_log_waits_at_a_file_while_most_of_its_owners_are_down():
     assert reader.news() == [(free, "stored")]
     cluster.heal(others[0])
     assert reader.news() == [("k", "stored")]
+
+
+@pytest.mark.parametrize("limit", [3, 1000])
+def test_a_file_that_waits_does_not_hold_up_the_later_changes_of_its_log(limit):
+    cluster = TestCluster(5)
+    reader = Reader(cluster)
+    cluster.cut("n4")
+    cluster.cut("n5")
+    keys = [str(number) for number in range(60)]
+    stuck = {key for key in keys if {"n4", "n5"} <= set(cluster.ranking(key)[:3])}
+
+    def read_on():
+        for _ in range(100):
+            reader.page(limit=limit)
+
+    for end in (30, 60):
+        for key in keys[end - 30 : end]:
+            cluster.put("n1", key)
+        with pytest.raises(NotReady, match="needs most owners"):
+            read_on()
+        assert reader.files.keys() == set(keys[:end]) - stuck
+    assert stuck
+    cluster.heal()
+    reader.news()
+    assert reader.files.keys() == set(keys)
+    assert len(decode_position(reader.position, Scope()).read) == 5
 
 
 def test_a_reader_is_told_which_owner_is_down_and_which_refills():

@@ -3,6 +3,9 @@
 The position keeps one promise. If a member's log is read up to some number, and has no later entry
 for a file, then the reader knows a state of this file that is at least as new as the member's copy.
 So an entry counts as read only when the file was looked at with the copy of its member.
+
+If that is not possible, the log waits at the file. The reader then *reads ahead* in this log with a
+second number, which promises nothing. So it gets later changes at once, and perhaps again later.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import msgspec
 
 from dynamo.core.feed.copies import FileState
 from dynamo.core.feed.entries import NUMBERS_A_MS, LogExcerpt
-from dynamo.core.feed.position import Position, tag_of
+from dynamo.core.feed.position import Position, ahead_tag_of, tag_of
 
 
 class MemberNews(msgspec.Struct, frozen=True, array_like=True):
@@ -64,7 +67,8 @@ _PASS = ""
 class PageWork:
     """The work on one page. Call `next_files` and `take` in turn until no files are left.
 
-    `news` is what the members that answer have said, and `members` are all.
+    `news` is what the members that answer have said, and `members` are all. A page that
+    `is_ahead` passes over the files whose state cannot be found.
     """
 
     def __init__(
@@ -75,7 +79,9 @@ class PageWork:
         limit: int,
         *,
         with_minor: bool = False,
+        is_ahead: bool = False,
     ) -> None:
+        self._is_ahead = is_ahead
         # A deleted file may have older versions, which a reader of minor changes wants.
         self._skips_deleted = not with_minor
         self._before, self._news, self._members, self._room = position, news, members, limit
@@ -156,7 +162,9 @@ class PageWork:
             if step.member in self._unread:
                 continue
             finding = self._findings.get(step.file)
-            if finding is None or not self._is_heard(step, finding):
+            if self._is_ahead and finding is None:
+                continue
+            if finding is None or not (self._is_ahead or self._is_heard(step, finding)):
                 self._unread[step.member] = step
             elif not self._report(step, finding.state):
                 self._steps.extendleft(reversed(taken[place:]))
@@ -210,6 +218,21 @@ class PageWork:
         """True if a member or the pass waits at a file."""
         return bool(self._unread)
 
+    def place_ahead(self, behind: Position) -> Position:
+        """Return where the logs that wait are read ahead. `behind` is the result of `finish`."""
+        read = {
+            tag_of(name): behind.read.get(ahead_tag_of(name), behind.read[tag_of(name)])
+            for name in self._unread
+            if name != _PASS
+        }
+        return msgspec.structs.replace(behind, read=read, passing=frozenset())
+
+    def finish_ahead(self, behind: Position, order: int) -> tuple[Position, bool]:
+        """Return `behind` with what this page has read ahead, and True if it has left some."""
+        reached, has_more = self.finish(order, behind.since_ms)
+        marks = {ahead_tag_of(name): reached.read[tag_of(name)] for name in self._news}
+        return msgspec.structs.replace(behind, read=behind.read | marks, order=order), has_more
+
     def finish(self, order: int, now_ms: int) -> tuple[Position, bool]:
         """Return the position behind the page, and True if more can be read at once."""
         before, unread = self._before, dict(self._unread)
@@ -227,6 +250,10 @@ class PageWork:
         if _PASS not in unread and not any(self._news[name].has_more_files for name in passing):
             passing, passed, is_first = self.strangers, b"", False
             read.update({tag_of(name): self._news[name].log.last for name in passing})
+        for name in sorted(self._members):
+            ahead = before.read.get(ahead_tag_of(name), 0)
+            if ahead > read.get(tag_of(name), ahead):
+                read[ahead_tag_of(name)] = ahead
         # Until its pass has ended, a member may have a tombstone of any age that is still unread.
         since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
         position = Position(

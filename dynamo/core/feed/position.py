@@ -43,7 +43,8 @@ class Position(msgspec.Struct, frozen=True):
 
     read: dict[bytes, int] = {}
     """For each member, the number up to which its log is read. A member that is missing here may
-    have any file in a state that the reader does not know."""
+    have any file in a state that the reader does not know. While a log waits at a file, a second
+    number says how far the reader has read ahead (`ahead_tag_of`)."""
 
     passing: frozenset[bytes] = frozenset()
     """Members whose logs are read, but not yet all files that they had before."""
@@ -59,6 +60,11 @@ class Position(msgspec.Struct, frozen=True):
 def tag_of(member: str) -> bytes:
     """Return the short name of a member in positions."""
     return hashlib.blake2b(member.encode(), digest_size=TAG_BYTES).digest()
+
+
+def ahead_tag_of(member: str) -> bytes:
+    """Return the tag of the number up to which a member's log is read ahead. No member has it."""
+    return tag_of("\0" + member)
 
 
 _Packed = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
