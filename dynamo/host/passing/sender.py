@@ -16,8 +16,10 @@ from dynamo.api.server.request_head import SAFE_METHODS
 from dynamo.api.server.site import Site
 from dynamo.coordinator.memory_budget import MemoryBudget
 from dynamo.core.ring.hosts import index_of
+from dynamo.errors import NotReady
 from dynamo.host.passing import link as links
 from dynamo.host.passing.owners import OwnerFinder
+from dynamo.replica.read_dependencies import is_there
 
 LATE_S = 0.5
 """Seconds without an answer after which a process may hang, and gets no further requests."""
@@ -28,6 +30,11 @@ their file is up. On a host without others, listings and changes of buckets wait
 
 LOOK_S = 0.1
 """Seconds between two tries to reach a process that is down."""
+
+STANDS_STILL = (
+    "The process of this node that has taken the request stands still. The change may still take "
+    "effect. Try again."
+)
 
 
 @attrs.define(eq=False)
@@ -45,9 +52,15 @@ class Passed:
 
 
 class Sibling:
-    """Another process of this host, whose socket has the name `address`."""
+    """Another process of this host, whose socket has the name `address`.
 
-    def __init__(self, address: str, reactor: Any, budget: MemoryBudget) -> None:
+    `is_there()` returns False while gossip holds the process dead.
+    """
+
+    def __init__(
+        self, address: str, reactor: Any, budget: MemoryBudget, is_there: Callable[[], bool]
+    ) -> None:
+        self._is_there = is_there
         self._address, self._reactor, self._budget = address, reactor, budget
         self._link: links.SiblingLink | None = None
         self._passed: dict[int, Passed] = {}
@@ -162,7 +175,10 @@ class Sibling:
             self._link.send(links.SendMore(passed.number))
 
     def _look(self) -> None:
-        """Take back the reads that are late. A change may still be made, so it has to wait."""
+        """Take back the reads that are late. A change may still be made, so it has to wait.
+
+        If the process counts as dead, the client of a change gets an error.
+        """
         waiting = [each for each in self._passed.values() if not each.request.startedWriting]
         late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
         self._is_late, self._is_watched = bool(late), bool(waiting)
@@ -173,6 +189,11 @@ class Sibling:
                 self._withdraw(passed.number)
                 passed.request.running = None
                 passed.serve_here(passed.request)
+            elif not self._is_there():
+                self._withdraw(passed.number)
+                # If the process wakes, it finds the connection closed, and drops the change.
+                passed.request.running, passed.request.channel.persistent = None, 0
+                passed.request.answer_error(NotReady(STANDS_STILL))
 
     def _lost(self) -> None:
         """Repeat the reads. Nobody knows if a change was made, so its connection is broken."""
@@ -224,7 +245,12 @@ class RequestSender:
         sibling = self._siblings.get(name)
         if sibling is None:
             address = links.link_address(self._token, index_of(name))
-            sibling = self._siblings[name] = Sibling(address, self._reactor, self._sites[0].budget)
+            sibling = self._siblings[name] = Sibling(
+                address,
+                self._reactor,
+                self._sites[0].budget,
+                partial(is_there, self._finder.view, name),
+            )
         return sibling
 
     def _pass(self, request: Request, sibling: Sibling) -> bool:
