@@ -87,6 +87,7 @@ from dynamo.node.wiring import (
 )
 from dynamo.replica.acceptor import Acceptor
 from dynamo.replica.batch_queue import BatchQueue
+from dynamo.replica.earlier_writes import EarlierWrites
 from dynamo.replica.http_client import peer_client
 from dynamo.replica.local import LocalReplica
 from dynamo.replica.new_owners import NewOwners
@@ -418,6 +419,7 @@ class Node(Service):
             lacking=read_dependencies.is_pair_recovering,
             share=lambda: admission.share_for_peers(self._reactor.seconds()),
             exchanges=exchanges,
+            earlier_writes=EarlierWrites(view, records, self._min_layout, self._reactor),
         )
         self.upkeep = build_upkeep(
             self.config,

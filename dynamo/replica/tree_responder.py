@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred
 from dynamo.core.repair.progress import ExchangeHistory, Pair
 from dynamo.core.ring.ring import position
 from dynamo.errors import BadRequest, NotReady
+from dynamo.replica.earlier_writes import EarlierWrites
 from dynamo.storage.records.key_index import IndexEntry
 from dynamo.storage.records.merkle_index import MerkleIndex
 from dynamo.storage.records.record_reader import CORRUPT_ROW
@@ -52,11 +53,12 @@ class TreeResponder:
     """Return the share of time that background work may use on this node, from 0 to 1."""
 
     exchanges: ExchangeHistory = attrs.field(factory=ExchangeHistory)
+    earlier_writes: EarlierWrites | None = None
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the handler of each request, for `dynamo.replica.local.LocalReplica.handlers`."""
         return {
-            peer_messages.TreeRoots: self._roots,
+            peer_messages.TreeRoots: self._roots_when_final,
             peer_messages.TreeLevel: self._level,
             peer_messages.TreeKeys: self._keys,
             peer_messages.Pull: self._pull,
@@ -101,13 +103,21 @@ class TreeResponder:
     def _counts(self, bucket_id: bytes, copies: int) -> bool:
         return bucket_id in self.buckets.by_id and self.merkle_index.copies_of(bucket_id) == copies
 
+    def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
+        """Answer with the roots. A new owner compares only once, so it has to wait for them."""
+        earlier, is_new_owner = self.earlier_writes, not (op.refills or op.basis)
+        if earlier is None or not (is_new_owner and earlier.may_come):
+            return self._roots(op)
+        ended = Deferred.fromCoroutine(earlier.wait_for_end())
+        return ended.addCallback(lambda _: _no_roots(op) if earlier.may_come else self._roots(op))
+
     def _roots(self, op: peer_messages.TreeRoots) -> PeerReply:
         shape = self.merkle_index.shape
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
         roots = []
         if op.basis and op.basis != self.basis():
-            return peer_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))
+            return _no_roots(op)
         for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
             self._check(partition)
             pair = (partition, op.sender, op.copies)
@@ -155,3 +165,8 @@ class TreeResponder:
     def _check(self, partition: int) -> None:
         if not 0 <= partition < self.merkle_index.shape.partitions:
             raise BadRequest("bad_tree", f"There is no partition {partition}.")
+
+
+def _no_roots(op: peer_messages.TreeRoots) -> PeerReply:
+    """Return the answer that tells the sender to ask again later."""
+    return peer_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))

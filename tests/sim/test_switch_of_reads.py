@@ -12,8 +12,9 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.cluster.layout.proposer import BallotRound
+from dynamo.errors import DynamoError
 from dynamo.wire.control_messages import LayoutAccept, LayoutPrepare
-from tests.support.simulated import finish, make_bucket, put, read, start_world
+from tests.support.simulated import finish, make_bucket, put, putting, read, start_world
 
 
 class Switching:
@@ -104,3 +105,30 @@ def test_reads_do_not_switch_if_an_owner_without_its_data_is_back_before_the_vot
     run.world.node(run.late).background.runner.resume("transfer")
     run.wait(lambda: run.view.layout.stage == "steady")
     assert not run.world.node(run.late).node_state.refilling
+
+
+@pytest.mark.parametrize("source_is", ["slow", "uninformed"])
+def test_the_new_owner_gets_the_last_writes_of_a_hindered_member(source_is: str) -> None:
+    """The member cannot store the layout, and writes to the old owner until that refuses it."""
+    world = start_world(4, 4, cluster={"partitions": 1})
+    make_bucket(world, quorum="strict", n=1, r=1, w=1)
+    source, new, _, hindered = world.node("n1").view.ring.ranking(0)
+    world.hosts[hindered].drive.full, world.hosts[hindered].drive.has_reserve = True, False
+    Deferred.fromCoroutine(world.node(source)._parts.ring_changes.leave())
+    world.run_for(2.5)
+    put(world, hindered, "early", b"x")
+    if source_is == "slow":
+        world.hosts[source].drive.stalled = True
+        world.schedule.callLater(2.5, setattr, world.hosts[source].drive, "stalled", False)
+    else:
+        world.node(source).view.ask_again = lambda name: None
+        world.schedule.callLater(2.5, delattr, world.node(source).view, "ask_again")
+    stored, end = [], world.schedule.now + 20.0
+    while world.node(new).view.layout.stage == "coming" and world.schedule.now < end:
+        key = str(world.schedule.now)
+        written = Deferred.fromCoroutine(putting(world, hindered, key, b"x"))
+        written.addCallbacks(lambda _, key=key: stored.append(key), lambda f: f.trap(DynamoError))
+        world.run_for(0.1)
+    assert stored
+    assert world.node(new).view.layout.stage == "going"
+    assert [key for key in stored if not read(world, new, key)] == []
