@@ -68,6 +68,24 @@ class FileContents:
         require_reachable(preference, terms.w)
         return ChunkTargets(preference.names, preference.quorums(terms.w))
 
+    def release_fallbacks(
+        self, received: ReceivedBody, bucket: Bucket, key: bytes, terms: QuorumOptions
+    ) -> None:
+        """End the upload of a stored version on the nodes that do not own `key`.
+
+        Members may have come or gone since the chunks were sent. The record then went to other
+        nodes, and only owners are sure to get it later.
+        """
+        if not received.draft.chunks:
+            return
+        preference = self.preferences.preference_list(bucket.bucket_id, key, terms.n, terms.strict)
+        if others := [name for name in received.keepers if name not in preference.all_owners]:
+            # The record may still be on its way to some of them.
+            bodies = self.bodies
+            bodies.clock.callLater(
+                bodies.timeout, bodies.discard, replace(received, keepers=others)
+            )
+
     async def _take_staged(
         self,
         upload: Upload,

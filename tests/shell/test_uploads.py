@@ -253,6 +253,21 @@ def test_no_chunk_stays_for_a_version_that_arrives_after_a_newer_one(
     assert stored(cluster) == [0] * 3
 
 
+def test_a_fallback_keeps_no_chunks_if_the_record_goes_to_other_nodes() -> None:
+    cluster = TestCluster(4)
+    first, second, third, fallback = cluster.ranking("k")
+    cluster.cut(third)
+    cluster.link(first, second).delay = 0.2
+    written = cluster.begin(cluster.put_later(first, "k", BIG))
+    cluster.until(lambda: bool(cluster.nodes[fallback].chunks.stored), "the first chunk")
+    cluster.believe(fallback, "dead")
+    cluster.wait(written)
+    cluster.heal(fallback)
+    cluster.pass_time(30)
+    assert not cluster.nodes[fallback].chunks.stored
+    assert cluster.stream(fallback, "k") == BIG
+
+
 def test_no_chunk_of_a_stored_file_is_discarded() -> None:
     """A slow node may still wait for the record that names them."""
     cluster = TestCluster(3)

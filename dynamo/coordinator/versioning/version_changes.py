@@ -74,6 +74,8 @@ async def change_notes(
         except BaseException:
             coordinator.bodies.discard(kept)
             raise
+        terms = coordinator.terms(found.bucket, options, "write")
+        coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), terms)
     finally:
         grace.leave(since)
     return found.version_id

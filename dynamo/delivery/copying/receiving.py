@@ -203,6 +203,7 @@ class Receiver:
         except BaseException:
             coordinator.bodies.discard(received)
             raise
+        coordinator.contents.release_fallbacks(received, bucket, key, terms)
 
     async def _require_room(self, offer: Offer) -> None:
         limit, more = self.bucket.properties.max_bytes, len(offer.body or b"")
