@@ -152,17 +152,19 @@ def test_a_replaced_version_is_not_shown_once_all_nodes_are_back() -> None:
 def test_a_write_counts_as_readable_if_a_reachable_owner_has_it() -> None:
     """The number of partitioned nodes does not matter.
 
-    An owner whose disk was damaged does not count.
+    An owner whose disk was damaged does not count. R owners that lack the write may answer alone.
     """
     run = Run()
     on_disks(run, "n1")
     (write,) = run.history.at["strict", "k"]
     write.ended = 1001.0
     checks = returned(run)
-    assert checks._is_there(write, ("n2",), checks.rest.world.schedule.now)
-    assert not checks._is_there(write, ("n1",), checks.rest.world.schedule.now)
+    assert checks._is_there(write, ("n2",), checks.rest.world.schedule.now, 2)
+    assert not checks._is_there(write, ("n1",), checks.rest.world.schedule.now, 2)
+    assert checks._is_there(write, ("n2", "n3"), checks.rest.world.schedule.now, 1)
+    assert not checks._is_there(write, ("n3",), checks.rest.world.schedule.now, 1)
     run.live.spoiled["n1"] = LATER
-    assert not checks._is_there(write, ("n2",), checks.rest.world.schedule.now)
+    assert not checks._is_there(write, ("n2",), checks.rest.world.schedule.now, 2)
 
 
 def test_a_wiped_drive_holds_no_versions() -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from dynamo.config import build
 from dynamo.core.layout.layout import NONE, Layout
 from dynamo.core.ring.ring import RingMember
@@ -22,6 +24,7 @@ COMING = Layout(2, 7, (N1, N2, N3), (N2, N3, N4), True)
 GOING = Layout(3, 7, (N2, N3, N4), (N1, N2, N3))
 AFTER = Layout(4, 7, (N2, N3, N4))
 NEXT = Layout(5, 7, (N2, N3, N4), (N1, N2, N3, N4), True)
+WORKS = {"stalled": False, "has_reserve": True}
 
 
 class Changing(Run):
@@ -45,7 +48,7 @@ class Changing(Run):
         self.views = views
         world: Any = SimpleNamespace(
             names=self.names,
-            hosts={n: SimpleNamespace(node=nodes[n], config=config)
+            hosts={n: SimpleNamespace(node=nodes[n], config=config, drive=SimpleNamespace(**WORKS))
                    for n in self.names},
             absent={}, since={}, members=(),
             schedule=SimpleNamespace(now=-100.0),
@@ -306,3 +309,20 @@ def test_a_strict_write_needs_w_owners_of_the_current_ring() -> None:
     write.begun = -100.0
     run.rings.by_all_rings(write, ["n1", "n2"], 0)
     assert run.broken() == ["I16"]
+
+
+@pytest.mark.parametrize(
+    ("has_reserve", "waited_s", "broken"),
+    [(False, 3.0, []), (False, 2.9, ["I16"]), (True, 30.0, ["I16"])],
+)
+def test_a_step_waits_for_a_member_unless_its_disk_has_refused_the_layout_for_seconds(
+    has_reserve: bool, waited_s: float, broken: list[str]
+) -> None:
+    run = Changing()
+    run.adopt(STEADY)
+    run.views["n2"].layouts.acked_version = STEADY.version
+    run.world.hosts["n2"].drive.has_reserve = has_reserve
+    run.adopt(COMING, "n1", "n3", "n4")
+    run.world.schedule.now += waited_s
+    run.adopt(GOING, "n3")
+    assert run.broken() == broken

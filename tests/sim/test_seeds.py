@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 FEW = (9, 22, 56)
 """Seeds with few nodes that differ in what happens to the cluster and in how it repairs itself."""
 
-ALL = 64
+ALL = 70
 """The number of seeds that have every kind of fault, in two simulated hours."""
 
 

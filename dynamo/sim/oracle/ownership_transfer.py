@@ -15,6 +15,7 @@ from typing import Protocol
 
 import attrs
 
+from dynamo.cluster.layout.trackers import FOLLOW_S
 from dynamo.core.layout.layout import Layout
 from dynamo.core.ring.ring import RingMember
 from dynamo.sim.clients.workload import BUCKETS
@@ -60,6 +61,9 @@ class OwnershipTransferChecks:
     _debts: dict[str, list[Debt]] = attrs.field(factory=dict)
     """Writes that nodes missed while they were down, by node."""
 
+    _hindered: set[str] = attrs.field(factory=set)
+    """Members that did not use the latest layout while their disk could store nothing."""
+
     # During the change.
 
     def begins(self, now: float) -> None:
@@ -72,8 +76,13 @@ class OwnershipTransferChecks:
         `unseen` are the nodes that were down during the change.
         """
         rings = self.rings
-        if rings.latest.stage == "coming" and self._behind(rings.latest, unseen):
+        behind = [] if rings.latest.stage == "steady" else self._behind(rings.latest, unseen)
+        if rings.latest.stage == "coming" and behind:
             self.before = rings.world.schedule.now
+        for member in behind:
+            drive = rings.world.hosts[member].drive
+            if drive.stalled or not drive.has_reserve:
+                self._hindered.add(member)
         for member in [n for n in self._debts if self._is_whole(n)]:
             for debt in self._debts.pop(member):
                 self._collect(member, debt)
@@ -87,14 +96,18 @@ class OwnershipTransferChecks:
             if node is not None and node.view.layouts.acked_version < layout.version
         ]
 
-    def followed(self, before: Layout, layout: Layout, unseen: set[str]) -> None:
+    def followed(self, before: Layout, layout: Layout, unseen: set[str], waited_s: float) -> None:
         """Check that a step was decided only after all live members used the layout before it
-        (I16)."""
+        (I16). That one is `waited_s` seconds old. A member whose disk did not take it is waited
+        for only `FOLLOW_S` seconds."""
+        hindered, self._hindered = self._hindered, set()
         if layout.version != before.version + 1:
             return
         if (before.stage, layout.stage) not in (("coming", "going"), ("going", "steady")):
             return
         behind = self._behind(before, unseen)
+        if waited_s >= FOLLOW_S:
+            behind = [name for name in behind if name not in hindered]
         if behind:
             self._broken(
                 f"layout {layout.version} was decided too early: {', '.join(behind)} was up all "

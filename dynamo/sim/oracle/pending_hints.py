@@ -7,6 +7,7 @@ see each other again. Keys are read and buckets are listed, with the bucket's ow
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import attrs
 
@@ -137,7 +138,9 @@ class PendingHintChecks:
         for shown in self._ask(self._places(few)[:PLACES_MAX], nodes):
             if shown.r != terms(shown.place[0], self.rest.live.members)[1]:
                 continue
-            lacking = self._lacking(shown, lambda v: self._is_there(v, away, began))
+            lacking = self._lacking(
+                shown, partial(self._is_there, away=away, began=began, r=shown.r)
+            )
             if lacking:
                 self._lost(lacking, shown, f"while {', '.join(away)} are cut off")
 
@@ -149,17 +152,19 @@ class PendingHintChecks:
         owners = self.rest.owners(row)
         return 0 < sum(owner not in away for owner in owners) < len(owners)
 
-    def _is_there(self, v: Write, away: Sequence[str], began: float) -> bool:
-        """Return True if an owner that can be reached had the version when the reads `began`."""
+    def _is_there(self, v: Write, away: Sequence[str], began: float, r: int) -> bool:
+        """Return True if an owner that can be reached had the version when the reads `began`, and
+        fewer than `r` such owners lacked it. So many would be a quorum without any fallback."""
         if v.ended + OVER_S > began:
             return False
-        arrivals, since = self.rest.registry.arrivals, v.ended + OVER_S
-        return any(
-            arrivals.everywhere(dot, (owner,), since, self.rest.live.spoiled)
-            for dot in sorted(self.rest.registry.dots.get(v.id, ()))
-            for owner in self.rest.owners(dot[0])
-            if owner not in away
-        )
+        arrivals, spoiled = self.rest.registry.arrivals, self.rest.live.spoiled
+        for dot in sorted(self.rest.registry.dots.get(v.id, ())):
+            owners = [(owner,) for owner in self.rest.owners(dot[0]) if owner not in away]
+            lacking = sum(not arrivals.everywhere(dot, one, began, spoiled) for one in owners)
+            since = v.ended + OVER_S
+            if lacking < r and any(arrivals.everywhere(dot, o, since, spoiled) for o in owners):
+                return True
+        return False
 
     # For both.
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import attrs
 
-from dynamo.core.ring.hosts import hosts_of, is_first
+from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.sim.clients import requests
@@ -66,16 +66,8 @@ class RepairChecks:
         self.rest.world.run_for(STEP_S)
 
     def resume(self) -> None:
-        """Let the paused tasks go on.
-
-        Hosts have just come back. If one doubts its own processes for a moment, it asks for the
-        order to be sent again.
-        """
-        refusing = self._refusing("resume")
-        if refusing and not all(map(is_first, self._nodes())):
-            self.rest.world.run_for(STEP_S)
-            refusing = self._refusing("resume")
-        for node in refusing:
+        """Let the paused tasks go on."""
+        for node in self._refusing("resume"):
             if node in self._nodes():
                 self._broken("I15", f"{node} did not resume its paused background tasks")
 

@@ -94,15 +94,15 @@ class RingChecks:
             self.live.tally.held("I16")
         if layout.order > self.latest.order:
             before, self.latest = self.latest, layout
-            self.latest_at = self.world.schedule.now
+            waited_s, self.latest_at = self.adopted_at - self.latest_at, self.adopted_at
             self.world.members = tuple(m.name for m in layout.members)
-            self._changed(before, layout)
+            self._changed(before, layout, waited_s)
 
-    def _changed(self, before: Layout, layout: Layout) -> None:
-        """Run the checks that are due when a new layout is decided."""
+    def _changed(self, before: Layout, layout: Layout, waited_s: float) -> None:
+        """Run the checks that are due when a new layout is decided, `waited_s` after the last."""
         if before.stage != "steady":
             self._look_at(before)
-            self.moving.followed(before, layout, self._unseen)
+            self.moving.followed(before, layout, self._unseen, waited_s)
         if layout.stage == "coming":
             # `look` adds the members that are down already.
             self._unseen.clear()
