@@ -307,6 +307,8 @@ class Coordinator:
             raise
         if written.is_repeated:
             self.bodies.discard(received)  # The earlier try has stored its own chunks.
+        elif received.keepers:
+            self.contents.release_fallbacks(received, found, raw, terms)
         await self.closing.require_open(found)
         return written
 

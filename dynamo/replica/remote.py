@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from urllib.parse import quote
 
 from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionLost
 
 from dynamo.core.commit_watermarks import MessageOrigin
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
@@ -197,7 +198,12 @@ class RemoteReplica:
         if self._protocol is not None and self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = peer_messages.encode(ops, self._origin())
-        code, data = await self._link.ask("POST", "/peer/ops", body)
+        try:
+            code, data = await self._link.ask("POST", "/peer/ops", body)
+        except PeerUnreachable as fault:
+            if any(type(op) is first_release.Coordinate for op in ops):
+                raise  # The peer would make a second version.
+            code, data = await self._ask_again(fault, "POST", "/peer/ops", body)
         if code in REFUSALS and len(ops) > 1:
             half = len(ops) // 2
             return [*await self._send_batch(ops[:half]), *await self._send_batch(ops[half:])]
@@ -211,8 +217,28 @@ class RemoteReplica:
             self._heard(origin)
         return replies
 
+    async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
+        try:
+            return await self._link.ask(method, path, body)
+        except PeerUnreachable as fault:
+            return await self._ask_again(fault, method, path, body)
+
+    async def _ask_again(
+        self, fault: PeerUnreachable, method: str, path: str, body: bytes
+    ) -> tuple[int, bytes]:
+        """Send a request once more if its connection was reset. Otherwise raise its `fault`.
+
+        After a power cut of the peer, an idle connection is dead, and only a request shows that.
+        """
+        if not isinstance(fault.__cause__, ConnectionLost):
+            raise fault
+        try:
+            return await self._link.ask(method, path, body)
+        except PeerUnreachable:
+            raise fault from None  # It says that the peer may have got the first request.
+
     async def _read_chunk(self, digest: bytes) -> bytes:
-        code, data = await self._link.ask("GET", f"/peer/chunks/{digest.hex()}")
+        code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}")
         if code == 404:
             raise MissingChunks((digest,))
         if code != 200:
@@ -221,7 +247,7 @@ class RemoteReplica:
 
     async def _write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> None:
         path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")
-        code, _ = await self._link.ask("PUT", path, data)
+        code, _ = await self._ask("PUT", path, data)
         if code == 507:
             raise StorageFull(f"The disk of {self.name} is full.")
         if code != 200:

@@ -99,6 +99,11 @@ class GroupCommitter:
         return self._closing
 
     @property
+    def is_idle(self) -> bool:
+        """True if every job has ended."""
+        return not (self._queue or self._committing or self._outcomes)
+
+    @property
     def is_overflowing(self) -> bool:
         """True if more jobs wait than one commit can take."""
         return len(self._queue) > self._jobs_max
