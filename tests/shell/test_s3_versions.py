@@ -269,15 +269,23 @@ def test_a_lock_keeps_versions_from_being_deleted(store: Store) -> None:
     assert store.ask("DELETE", f"{bucket}/k").status == 204
 
 
-def test_a_bucket_with_locks_keeps_its_versions_although_somebody_suspended_that(
-    store: Store,
-) -> None:
-    """One client allows locks at the moment when another one suspends versioning."""
+def test_of_allowing_locks_and_suspending_versioning_at_once_one_is_refused(store: Store) -> None:
     bucket = store.bucket()
     suspended = store.s3.begin_sending(request_of("PUT", f"{bucket}?versioning", SUSPENDED))
     allowed = store.ask("PUT", f"{bucket}?object-lock", lock_of("<Days>1</Days>"), at="n2")
     store.s3.cluster.until(partial(bool, suspended), "the other change is answered")
-    assert (suspended[0].status, allowed.status) == (200, 200)
+    assert sorted([suspended[0].status, allowed.status]) == [200, 409]
+
+
+def test_a_bucket_with_locks_keeps_its_versions_although_somebody_suspended_that(
+    store: Store,
+) -> None:
+    """A node of an earlier release takes no turn, so it may suspend versioning at the moment when
+    a client allows locks."""
+    bucket, cluster = store.bucket(), store.s3.cluster
+    assert store.ask("PUT", f"{bucket}?object-lock", lock_of("<Days>1</Days>")).status == 200
+    coordinator = cluster.nodes["n2"].coordinator
+    cluster.run(coordinator.change_documents(bucket[1:], lambda _: {"versioning": "Suspended"}))
     locked = store.put(f"{bucket}/k", b"locked")
     store.put(f"{bucket}/k", b"newer")
     assert store.ask("GET", f"{bucket}/k?versionId={locked}").body == b"locked"
