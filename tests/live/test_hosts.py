@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import os
 import re
+import select
 import shutil
 import signal
 import socket
@@ -223,6 +224,39 @@ async def test_other_hosts_refuse_nothing_while_a_process_or_a_host_is_away(tmp_
         assert left.status in (200, 202), left
         assert await host.ended(60) == 0
         await load.check("n1")
+
+
+@pytest.mark.long
+@pytest_twisted.ensureDeferred
+async def test_a_write_that_a_frozen_process_has_got_is_refused_and_dropped(tmp_path: Path) -> None:
+    """The client need not wait until the supervisor kills the process."""
+    async with running(Cluster(tmp_path, settings={"node": {"processes": 2}})) as cluster:
+        # Of so many, some reach process 1 with a file of process 2.
+        clients = [
+            HTTPConnection(cluster["n1"].url.removeprefix("http://"), timeout=25) for _ in range(60)
+        ]
+        for client in clients:
+            client.request("GET", "/healthz")
+            client.getresponse().read()
+        frozen = children(cluster["n1"])[2]
+        os.kill(frozen, signal.SIGSTOP)
+        try:
+            for number, client in enumerate(clients):
+                client.request("PUT", f"/v1/buckets/b/objects/{number}", b"x")
+            refused = None
+            waiting = {client.sock: number for number, client in enumerate(clients)}
+            while refused is None:
+                ready, _, _ = select.select(waiting, [], [], 25)
+                assert ready, "no write that was passed on has got an answer"
+                number = waiting.pop(ready[0])
+                if b"stands still" in clients[number].getresponse().read():
+                    refused = number
+        finally:
+            for client in clients:
+                client.close()
+            os.kill(frozen, signal.SIGCONT)
+        await cluster.together()
+        assert (await cluster.ask("n1", "GET", f"/v1/buckets/b/objects/{refused}")).status == 404
 
 
 @pytest.mark.long
