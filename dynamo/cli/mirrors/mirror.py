@@ -153,7 +153,10 @@ def verify(session: Session, bucket: str, mirror_id: str, repair: bool, yes: boo
     The exit status is 1 if anything still differs. A file that is just being copied may be listed.
     """
     client, counts = session.client(PAGE_S), Counter[str]()
-    for mirror in _choose(client, bucket, mirror_id):
+    mirrors = _choose(client, bucket, mirror_id)
+    for mirror in mirrors:
+        if len(mirrors) > 1 and not session.as_json:
+            click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
         if repair:
             harm = "overwrites or deletes" if mirror["deletes"] else "overwrites"
             confirm(f"A repair {harm} what others have stored in {mirror['url']}. Go on?", yes)
@@ -216,7 +219,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
 
 def _waits_for(mirror: Json, state: Json | None) -> str:
     """Return what a mirror has not done yet, or "". Raise `Failure` if waiting does not help."""
-    name = f"The mirror of {mirror['bucket']}"
+    name = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
         return printable(f"{name} does not run.")
     if state["refused"] and state["waiting"] <= state["refused"] and not state["has_more"]:

@@ -7,6 +7,7 @@ that the copy is still the same. And afterwards the original is read again.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from html import escape
@@ -83,11 +84,10 @@ class Matching:
         return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
 
     async def _copy_one(self, wanted: Wanted) -> Mismatch | None:
-        if ".." in wanted.key.split("/"):
-            why = "The name has a part `..`, by which some stores would leave the bucket."
-            return Mismatch("failed", reason=why) if await self._is_there(wanted) else None
         first: Difference | None = None
         try:
+            if why := await self.uploader.prober.explain_name(wanted.key):
+                return Mismatch("failed", reason=why) if await self._is_there(wanted) else None
             for _ in range(ROUNDS_MAX):
                 match = self._match_versions if self.copies_versions else self._match_current
                 difference, is_done = await match(wanted)
@@ -112,7 +112,12 @@ class Matching:
         """Make the copy like the current version. Return how it differed, and True if it is now."""
         key, ask = wanted.key, self._target.ask
         head = await ask("HEAD", key, accept=(404,))
-        original, has_copy = await self._read_current(wanted), head.status != 404
+        has_copy, is_folder = head.status != 404, key.endswith("/")
+        if has_copy and is_folder:
+            # Some stores answer for each folder that has files, and fail conditions because of it.
+            listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
+            has_copy = any(each.key == key for each in listed)
+        original = await self._read_current(wanted)
         if original is None:
             await self.uploader.give_up(key)
             if not (has_copy and self.copies_deletes):
@@ -127,6 +132,7 @@ class Matching:
             return difference, False
         etag = head.headers.get(b"etag", b"*")
         condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
+        condition = {} if is_folder else condition
         try:
             if original is None:
                 await self.uploader.as_far_as_known(partial(ask, "DELETE", key), condition)
@@ -141,8 +147,8 @@ class Matching:
     async def _match_versions(self, wanted: Wanted) -> tuple[Difference | None, bool]:
         """Make the versions there like those here. The result is that of `_match_current`."""
         key, there = wanted.key, await self._list_versions(wanted.key)
-        if key.endswith("/") and [each.id for each in there] == [NULL]:
-            return await self._match_current(wanted)  # Some stores keep no versions of folders.
+        if await self._shows_no_history(wanted, there):
+            return await self._match_current(wanted)  # Each try would add all versions again.
         labels = [await self._label_there(each) for each in there]
         live = [state for state in await self.originals.read(wanted) if not state.version.deleted]
         here = [state for state in live if key_kind(state.version) != "customer"]
@@ -169,6 +175,23 @@ class Matching:
                 await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
         return "different" if here and there else "missing" if here else "extra", False
 
+    async def _shows_no_history(self, wanted: Wanted, there: Sequence[Listed]) -> bool:
+        """Return True if the store will not list the versions of a file. It has listed `there`.
+
+        Some stores keep no versions of folders. MinIO does not list `a/b` if it has a file `a`.
+        """
+        key = wanted.key
+        if key.endswith("/"):
+            if not there:
+                return not await self._is_there(wanted)
+            return [each.id for each in there] == [NULL]
+        if there:
+            return False
+        head = await self._target.ask("HEAD", key, accept=(404,))
+        has_any = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"
+        # Another sender may have stored the first version since the listing.
+        return has_any and not await self._list_versions(key)
+
     async def _add_version(self, key: str, original: Original | None) -> None:
         """Put a version on top of those there. None stands for a delete marker."""
         if original is None:
@@ -184,11 +207,14 @@ class Matching:
         """Return the versions of a file there, the oldest first."""
         found: list[Listed] = []
         has_more = True
+        # Some stores do not encode the names here, and XML lacks most control characters.
+        spellings = (key, re.sub(r"[\0-\x08\x0b\x0c\x0e-\x1f]", "\ufffd", key))
         while has_more:
             after = (key, found[-1].id) if found else ("", "")
             page, has_more = await self._target.list_page(key, after, with_versions=True)
-            found += [each for each in page if each.key == key]
-            has_more = has_more and all(each.key == key for each in page)
+            own = [each._replace(key=key) for each in page if each.key in spellings]
+            found += own
+            has_more = has_more and len(own) == len(page)
             if len(found) > VERSIONS_MAX:
                 raise DeliveryFailed(f"The copy has more than {VERSIONS_MAX} versions.")
         # Some stores list the delete markers apart from the other versions.

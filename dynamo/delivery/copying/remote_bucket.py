@@ -8,6 +8,7 @@ import re
 from collections.abc import AsyncGenerator, Callable, Container, Mapping
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
+from html import unescape
 from typing import NamedTuple
 from urllib.parse import quote, unquote_plus, urlencode
 from xml.etree.ElementTree import Element
@@ -252,5 +253,5 @@ async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
 def _find(body: bytes, name: bytes) -> str:
     """Return the text of an element in an error, as far as people can read it."""
     found = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
-    text = found[1].decode("utf-8", "replace") if found else ""
+    text = unescape(found[1].decode("utf-8", "replace")) if found else ""
     return "".join(sign if sign.isprintable() else " " for sign in text)
