@@ -20,6 +20,7 @@ from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
 from dynamo.delivery.connection import TargetAnswer
 from dynamo.delivery.copying.originals import Original, Originals
+from dynamo.delivery.copying.probing import ENCRYPTION, StoreProber
 from dynamo.delivery.copying.remote_bucket import (
     HELD_BYTES_MAX,
     Headers,
@@ -46,7 +47,6 @@ UNFINISHED_MAX = 100
 
 _MD5 = re.compile("[0-9a-f]{32}")
 _TAGS = b"x-amz-tagging"
-_ENCRYPTION = b"x-amz-server-side-encryption"
 _SPARE = (b"x-amz-bucket-object-lock-enabled", _TAGS, b"if-match", b"if-none-match")
 """The headers that a mirror can do without, the least needed last."""
 
@@ -65,6 +65,7 @@ class Uploader:
     """Sends versions to one bucket, and learns what its store cannot do."""
 
     target: RemoteBucket
+    prober: StoreProber = attrs.Factory(lambda self: StoreProber(self.target), takes_self=True)
     lacks: set[bytes] = attrs.field(factory=set)
     """The names of the headers that the store has refused as not implemented."""
 
@@ -85,7 +86,8 @@ class Uploader:
         if tags := tags_of(version):
             headers[_TAGS] = urlencode(tags, quote_via=quote).encode()
         if key_kind(version):
-            headers[_ENCRYPTION] = b"AES256"
+            await self.prober.require_encryption(key)
+            headers[ENCRYPTION] = b"AES256"
         if PARTS_META in version.meta or (version.size > HELD_BYTES_MAX and not has_md5):
             return await self._put_in_parts(originals, original, headers, condition)
         body = await _read(originals, original, 0, version.size)
@@ -160,9 +162,6 @@ class Uploader:
                 answer = await ask(headers=sent)
             except StoreRefused as error:
                 if error.status != 501 or not spare:
-                    if _ENCRYPTION in sent and error.status in (400, 500, 501):
-                        why = "The file is encrypted, so that store has to offer SSE-S3."
-                        raise DeliveryFailed(f"{error} {why}") from None
                     raise
                 del sent[spare.pop()]
             else:
@@ -197,7 +196,7 @@ def _has_arrived(answer: TargetAnswer, body: Payload) -> bool:
     Raise `DeliveryFailed` if it proves the opposite. Most stores check the digests themselves.
     """
     etag = etag_in(answer).lower()
-    if etag != body.md5.hex() and _MD5.fullmatch(etag) and _ENCRYPTION not in answer.headers:
+    if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:
         raise DeliveryFailed("The other store has received other bytes than those that were sent.")
     return etag == body.md5.hex()
 
