@@ -37,6 +37,7 @@ def free_port() -> int:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
+            _given.add(port)
             return port
     raise SystemExit("There is no free port on 127.0.0.1.")
 
