@@ -15,7 +15,7 @@ same answers. `help(Cluster)` lists all calls.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import attrs
@@ -64,14 +64,21 @@ class Cluster:
 
         Cluster(3, replication={"n": 2})
 
-    With `processes`, each node is a host with so many members: n1, n1/2 and so on. The faults take
-    the name of a host for all its processes, and "n1/1" for the first one alone.
+    With `processes`, each node is a host with so many members: n1, n1/2 and so on. It may also
+    give the number by host. The faults take the name of a host for all its processes, and "n1/1"
+    for the first one alone.
     """
 
     def __init__(
-        self, size: int = 3, *, seed: int = 1, processes: int = 1, **settings: dict[str, Any]
+        self,
+        size: int = 3,
+        *,
+        seed: int = 1,
+        processes: int | Mapping[str, int] = 1,
+        **settings: dict[str, Any],
     ) -> None:
-        counts = {f"n{number}": processes for number in range(1, size + 1)}
+        hosts = [f"n{number}" for number in range(1, size + 1)]
+        counts = dict.fromkeys(hosts, processes) if isinstance(processes, int) else processes
         self.world = World(seed, size, settings=settings, write=self._show, processes=counts)
         self._shown = False
         self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))

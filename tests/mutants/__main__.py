@@ -1,13 +1,11 @@
 """`python -m tests.mutants` checks that the simulator finds every mutant.
 
-Each mutant first runs the seeds that are known to find it (`tests.mutants.seeds`). If none of them
-does, it runs other seeds from 1 on until one violates an invariant. With `--first` or `--seeds`,
-only the given seeds are run. Otherwise a mutant needs no seed if it has a situation that
-shows it (`tests.mutants.registry.SITUATIONS`).
+A mutant with a situation (`tests.mutants.registry.SITUATIONS`) has to go wrong in it. The others
+run the seeds that are known to find them (`tests.mutants.seeds`), and then those from 1 on, until
+one violates an invariant. With `--first` or `--seeds`, only the given seeds are run, for all.
 
-All seeds are first run without a mutant. A seed that already fails then is not used.
-
-The exit status is 1 if a mutant survives, a run does not end, or a seed fails without a mutant.
+The situations, and the seeds that have found a mutant, must pass without one. The exit status is 1
+if they do not, if a mutant survives, or if a run does not end.
 """
 
 from __future__ import annotations
@@ -16,8 +14,6 @@ import argparse
 import os
 import sys
 from typing import Any
-
-import attrs
 
 import dynamo.node
 import dynamo.sim.run
@@ -50,45 +46,35 @@ def main(arguments: list[str] | None = None) -> int:
     how: dict[str, Any] = {"jobs": asked.jobs, "cpu_per_seed": asked.cpu}
     first, many = asked.first or 1, asked.seeds or SEEDS
     rest = tuple(range(first, first + many))
-    bad: set[int] = set()
-    kills: dict[str, Kill] = {}
-    if asked.first is None and asked.seeds is None:
-        _hunt({name: KNOWN[name] for name in names if KNOWN.get(name)}, kills, bad, how)
-        _play([name for name in names if name in SITUATIONS and name not in KNOWN], kills)
-    left = [name for name in names if name not in kills or kills[name].word == "survived"]
-    _hunt(dict.fromkeys(left, rest), kills, bad, how)
-    print(_table(list(kills.values())))
-    found = sum(kill.word == "caught" for kill in kills.values())
+    is_usual = asked.first is None and asked.seeds is None
+    hunts, kills = [], []
+    for name in names:
+        if is_usual and name in SITUATIONS:
+            kills.append(_told(_play(name)))
+        else:
+            known = KNOWN[name] if is_usual else ()
+            hunts.append(Hunt(name, tuple(dict.fromkeys((*known, *rest)))))
+    kills += map(_told, hunt_all(hunts, **how))
+    bad = _sound(tuple(sorted({kill.seed for kill in kills if kill.seed})), how)
+    print(_table(kills))
+    found = sum(kill.word == "caught" and kill.seed not in (bad - {0}) for kill in kills)
     print(f"{found} of {len(kills)} mutants were caught.")
     return 1 if bad or found < len(kills) else 0
 
 
-def _hunt(
-    seeds: dict[str, tuple[int, ...]], kills: dict[str, Kill], bad: set[int], how: dict[str, Any]
-) -> None:
-    """Run the given seeds for each mutant, and print the results.
-
-    The results are added to `kills`. Seeds that fail without a mutant are added to `bad`.
-    """
-    if not seeds:
-        return
-    bad |= _sound(tuple(sorted({seed for own in seeds.values() for seed in own} - bad)), how)
-    hunts = [Hunt(name, tuple(s for s in own if s not in bad)) for name, own in seeds.items()]
-    for kill in hunt_all(hunts, **how):
-        before = kills.get(kill.name, Kill(kill.name, "survived"))
-        tried, cpu = before.tried + kill.tried, before.cpu + kill.cpu
-        kills[kill.name] = attrs.evolve(kill, tried=tried, cpu=cpu)
-        print(_line(kill), flush=True)
+def _play(name: str) -> Kill:
+    """Play the situation of a mutant, without it and with it."""
+    if not SITUATIONS[name]():
+        return Kill(name, "failed", text="Its situation goes wrong without the mutant.")
+    with applied(MUTANTS[name]):
+        if SITUATIONS[name]():
+            return Kill(name, "survived")
+    return Kill(name, "caught", invariant="situation", text=MUTANTS[name].breaks)
 
 
-def _play(names: list[str], kills: dict[str, Kill]) -> None:
-    """Play the situation of each mutant, and add those that it shows to `kills`."""
-    for name in [name for name in names if SITUATIONS[name]()]:
-        with applied(MUTANTS[name]):
-            if not SITUATIONS[name]():
-                invariant = MUTANTS[name].invariants[0]
-                kills[name] = Kill(name, "caught", invariant=invariant, text="in its situation")
-                print(_line(kills[name]), flush=True)
+def _told(kill: Kill) -> Kill:
+    print(_line(kill), flush=True)
+    return kill
 
 
 def _parser() -> argparse.ArgumentParser:

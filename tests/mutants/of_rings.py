@@ -14,6 +14,11 @@ UNTAKEN = Edit(
 )
 """Reads switch to the pending ring even if no new owner of some keys has them."""
 
+UNFENCED = Edit(
+    "dynamo.replica.earlier_writes:EarlierWrites.may_come", 'layout.stage == "coming"', "False"
+)
+"""An old owner shows its trees to a new one at once."""
+
 FORGOTTEN = Edit(
     "dynamo.cluster.layout.trackers:UpdateTrackers.can_advance",
     " or self.left_behind(layout)",
@@ -126,7 +131,14 @@ MUTANTS = (
                 "acked_layout(name) < self._layout.version",
                 "acked_layout(name) < 0",
             ),
+            UNFENCED,
         ),
+    ),
+    Mutant(
+        "pulled-while-earlier-writes-come",
+        "An old owner lets a new one copy while it still takes writes of a hindered member.",
+        ("I16", "I9"),
+        (UNFENCED,),
     ),
     Mutant(
         "synced-before-pulling",

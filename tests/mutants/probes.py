@@ -1,4 +1,4 @@
-"""Probes: one small test for each mutant, to show that the mutant has its effect.
+"""Probes: a small test for each mutant without a situation, to show that it has its effect.
 
 A probe returns True with the unchanged code, and False with the mutant. It does not tell whether
 the simulator finds the mutant.
@@ -8,28 +8,30 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from dynamo.core import commit_watermarks, quorum
+from dynamo.coordinator.preference_cache import PreferenceCache
+from dynamo.coordinator.requests import RequestOptions
+from dynamo.core import quorum
+from dynamo.core.layout.layout import Layout
 from dynamo.core.repair import merkle
 from dynamo.core.ring import preference_list
-from dynamo.core.versions.record import EMPTY, Record
+from dynamo.core.ring.ring import RingMember
+from dynamo.core.swim.member import Liveness
+from dynamo.core.versions.bucket import Bucket, BucketProperties
+from dynamo.core.versions.record import Record
 from dynamo.errors import (
-    Corrupt,
     DynamoError,
-    MissingChunks,
 )
 from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.storage.disk.chunks import digest_of
 from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.records import accounting, record_rows
-from dynamo.wire import row_codec
+from tests.shell.test_ownership_transfer import cluster_of, fill, owners_to_be, transfer
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
-from tests.support.disk_reads import lagging_owner, read_from_disk
+from tests.support.swim_machine import Bed
+from tests.support.swim_machine import record as member
 
 Probe = Callable[[], bool]
 PROBES: dict[str, Probe] = {}
@@ -48,10 +50,6 @@ def probe(name: str) -> Callable[[Probe], Probe]:
 
 def ids(of: Record) -> list[str]:
     return [version.id for version in of.versions]
-
-
-def shown(of: Record) -> list[bytes]:
-    return sorted(version.body for version in of.siblings())
 
 
 # Records.
@@ -77,12 +75,6 @@ def _() -> bool:
 @probe("merge-forgets-context")
 def _() -> bool:
     return Record({"b": 1}).merge(Record({"a": 3})).context == {"a": 3, "b": 1}
-
-
-@probe("retry-makes-a-sibling")
-def _() -> bool:
-    once = EMPTY.put(draft("1"), actor="a", stamp=1, context={})
-    return len(once.put(draft("1"), actor="a", stamp=2, context={}).siblings()) == 1
 
 
 @probe("put-keeps-what-it-covers")
@@ -116,13 +108,6 @@ def _() -> bool:
     return disk.read(b"k").context == {"me": 1}
 
 
-@probe("stamp-below-what-it-replaces")
-def _() -> bool:
-    disk = Disk()
-    disk.merge(b"k", record("1", stamp=500))
-    return disk.put(b"k", draft("2"), stamp=7).versions[0].stamp == 501
-
-
 # Quorums.
 
 
@@ -131,32 +116,6 @@ def _() -> bool:
     tally = quorum.WriteTally(2)
     tally.add_question("b")
     tally.add_ack("a", {})
-    return tally.verdict == "pending"
-
-
-@probe("r-minus-one")
-def _() -> bool:
-    return len(TestCluster(3).get("n1", "k", r=2).replicas) == 2
-
-
-@probe("awaiting-ignored")
-def _() -> bool:
-    tally = quorum.ReadTally(1)
-    tally.add_answer("a", EMPTY, ["b"])
-    return tally.counted() == ()
-
-
-@probe("lagging-body-counts")
-def _() -> bool:
-    cluster, owner = lagging_owner()
-    return read_from_disk(cluster).bodies(owner, "k") == [b"new"]
-
-
-@probe("stand-ins-outvote")
-def _() -> bool:
-    tally = quorum.ReadTally(1, fallbacks=frozenset("b"))
-    tally.add_question("a")
-    tally.add_answer("b", EMPTY)
     return tally.verdict == "pending"
 
 
@@ -206,15 +165,6 @@ def _() -> bool:
     return not any(cluster.schedule.pending(node.reactor) for node in cluster.nodes.values())
 
 
-@probe("conditional-write-ignored")
-def _() -> bool:
-    from dynamo.api import parameters
-
-    head = SimpleNamespace(fields={b"if-none-match": b"*"})
-    request = SimpleNamespace(head=head, header={b"if-none-match": "*"}.get)
-    return parameters.read_condition(request, "b", "k") is not None
-
-
 # Storage.
 
 
@@ -254,65 +204,6 @@ def _() -> bool:
     return disk.read(b"b").has_history()
 
 
-@probe("actor-kept-after-a-wipe")
-def _() -> bool:
-    cluster = GossipCluster()
-    cluster.form("n1", "n2", "n3")
-    cluster.pass_time(5)
-    cluster.nodes["n2"].kill()
-    cluster.pass_time(30)
-    cluster.start("n2", "n1", wipe=True)
-    cluster.pass_time(30)
-    return cluster.nodes["n2"].node_state.actor == "n2~2"
-
-
-@probe("rollback-unnoticed")
-def _() -> bool:
-    mine, seen = (
-        commit_watermarks.MessageOrigin("n1", 7, "now", 3),
-        commit_watermarks.MessageOrigin("n1", 7, "before", 4),
-    )
-    return commit_watermarks.was_rolled_back(mine, [seen])
-
-
-@probe("hand-kept")
-def _() -> bool:
-    disk = Disk()
-    disk.put(b"k", draft("1"), owner=False, missed_by=["n2"])
-    disk.drop("n2")
-    return accounting.current_actor(disk.engine.view(), "me") == "me~1~2"
-
-
-@probe("chunks-unverified")
-def _() -> bool:
-    disk = Disk()
-    digest = disk.chunk(b"whole")
-    disk.chunks.stored[digest] = b"whale"
-    try:
-        return now(disk.chunks.read(digest)) == b"whole"
-    except Corrupt:
-        return True
-
-
-@probe("chunk-freed-too-early")
-def _() -> bool:
-    disk = Disk()
-    digest = disk.chunk(b"shared")
-    for key in (b"a", b"b"):
-        disk.put(key, draft(key.decode(), b"", digest))
-    disk.put(b"a", None)
-    return disk.chunks.has(digest)
-
-
-@probe("discard-without-looking")
-def _() -> bool:
-    disk = Disk()
-    digest = disk.chunk(b"used")
-    disk.put(b"k", draft("1", b"", digest))
-    now(disk.records.discard([digest]))
-    return disk.chunks.has(digest)
-
-
 @probe("chunks-never-freed")
 def _() -> bool:
     disk = Disk()
@@ -320,38 +211,6 @@ def _() -> bool:
     disk.put(b"k", draft("1", b"", digest))
     disk.put(b"k", None)
     return not disk.chunks.has(digest)
-
-
-@probe("record-without-chunks")
-def _() -> bool:
-    disk = Disk()
-    absent = record("1", "a", 1, digest_of(b"absent"))
-    with suppress(MissingChunks):
-        disk.merge(b"k", absent)
-    return disk.read(b"k") == EMPTY
-
-
-def refuses(call: Callable[[], object]) -> bool:
-    """Return True if the call raises `Corrupt`."""
-    try:
-        call()
-    except Corrupt:
-        return True
-    return False
-
-
-@probe("rows-unverified")
-def _() -> bool:
-    seal = row_codec.RowSeal("records")
-    sealed = seal.seal(b"row", b"what was said")
-    return refuses(lambda: seal.unseal(b"row", sealed[:-1] + b"X"))
-
-
-@probe("damage-is-not-found")
-def _() -> bool:
-    return refuses(
-        lambda: record_rows.require(record_rows.StoredRecord(EMPTY, b"what is left"), b"k")
-    )
 
 
 # Hints.
@@ -371,16 +230,6 @@ def _() -> bool:
     return disk.records.hints.counts == {"n2": 1}
 
 
-@probe("late-owner-without-hint")
-def _() -> bool:
-    cluster = TestCluster(3)
-    a, _, c = cluster.ranking("k")
-    cluster.cut(c, known=False)
-    cluster.put(a, "k")
-    cluster.pass_time(1)
-    return cluster.hints() == {a: {c: 1}}
-
-
 def handed(**faults: Any) -> tuple[TestCluster, str, str]:
     """Run a step of handoff to an owner that was cut off during a write and is back.
 
@@ -397,64 +246,17 @@ def handed(**faults: Any) -> tuple[TestCluster, str, str]:
     return cluster, a, c
 
 
-@probe("handoff-drops-unacknowledged")
-def _() -> bool:
-    cluster, a, c = handed(down=True)
-    return cluster.hints() == {a: {c: 1}}
-
-
 @probe("handoff-to-another")
 def _() -> bool:
     cluster, _, c = handed()
     return cluster.nodes[c].owned("k").has_history()
 
 
-@probe("hint-dropped-though-changed")
-def _() -> bool:
-    disk = Disk()
-    disk.hold("n2", b"k", record("1"))
-    sent = [h for _, h in disk.records.hints.batch(disk.engine.view(), "n2", b"", 9)]
-    disk.hold("n2", b"k", record("2", "b"))
-    now(disk.records.drop_hints("n2", "me", sent))
-    return disk.records.hints.counts == {"n2": 1}
-
-
-def repaired() -> TestCluster:
-    """Return a cluster in which one of three owners can only get the newer write by read repair."""
-    cluster = TestCluster(3)
-    cluster.put("n1", "k", b"old")
-    cluster.pass_time(1)
-    bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
-    newer = cluster.nodes["n1"].owned("k").put(draft("new", b"new"), actor="x", stamp=2**60)
-    for name in ("n1", "n2"):
-        cluster.wait(cluster.nodes[name].records.merge(bucket_id, b"k", newer))
-    cluster.get("n1", "k", r=3)
-    cluster.pass_time(1)
-    return cluster
-
-
-@probe("no-read-repair")
-def _() -> bool:
-    return shown(repaired().nodes["n3"].owned("k")) == [b"new"]
-
-
-@probe("repair-writes-the-stale-back")
-def _() -> bool:
-    cluster = TestCluster(3)
-    cluster.put("n1", "k", b"old")
-    cluster.pass_time(1)
-    bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
-    newer = cluster.nodes["n1"].owned("k").put(draft("new", b"new"), actor="x", stamp=2**60)
-    cluster.wait(cluster.nodes["n2"].records.merge(bucket_id, b"k", newer))
-    cluster.get("n1", "k", r=3)
-    cluster.pass_time(1)
-    return all(shown(cluster.nodes[name].owned("k")) == [b"new"] for name in ("n1", "n3"))
-
-
 # Anti-entropy.
 
 
-def compared() -> bool:
+@probe("tree-out-of-step")
+def _() -> bool:
     """Return True if anti-entropy copies ten keys from one owner to the others."""
     cluster = TestCluster(3)
     cluster.compare_all()
@@ -466,78 +268,127 @@ def compared() -> bool:
     return all(node.owned(key).has_history() for node in cluster.nodes.values() for key in keys)
 
 
-for _name in (
-    "owners-never-compared",
-    "tree-skips-leaves",
-    "tree-out-of-step",
-    "mending-pulls-only",
-    "odd-partitions-never-compared",
-):
-    probe(_name)(compared)
-
-
 @probe("tree-blind-to-context")
 def _() -> bool:
     one, two = Record({"a": 1}), Record({"a": 2})
     return merkle.fingerprint(b"place", one) != merkle.fingerprint(b"place", two)
 
 
-@probe("scrub-idle")
+# Buckets and listings.
+
+
+@probe("buckets-not-exchanged")
+def _() -> bool:
+    cluster = GossipCluster()
+    cluster.form("n1", "n2")
+    cluster.pass_time(5)
+    cluster.nodes["n2"].kill()
+    cluster.pass_time(30)
+    cluster.nodes["n1"].buckets.merge([Bucket("b").create(1, 1, BucketProperties())])
+    cluster.pass_time(1)
+    cluster.start("n2", "n1")
+    cluster.pass_time(30)
+    return cluster.nodes["n2"].buckets.get("b").is_there
+
+
+def listed(cluster: TestCluster, at: str, limit: int = 10, **options: Any) -> list[str]:
+    page = cluster.run(
+        cluster.nodes[at].coordinator.list(
+            "b",
+            prefix="",
+            delimiter="",
+            start_after="",
+            limit=limit,
+            options=RequestOptions(**options),
+        )
+    )
+    return [entry.key for entry in page.objects]
+
+
+@probe("page-drops-its-last")
 def _() -> bool:
     cluster = TestCluster(1, n=1)
-    scrub = cluster.nodes["n1"].upkeep.scrub
-    scrub.is_hurried = lambda: True
-    for _ in range(20):
-        cluster.run(scrub.step())
-        cluster.pass_time(1)
-    return scrub.passes > 0
+    for key in ("a", "b", "c"):
+        cluster.put("n1", key)
+    return listed(cluster, "n1", 2) == ["a", "b"]
 
 
-@probe("mended-by-the-first")
+# Members.
+
+
+@probe("refutation-ignored")
 def _() -> bool:
-    cluster = TestCluster(3)
-    cluster.put("n1", "k")
-    cluster.pass_time(1)
-    node = cluster.nodes["n1"]
-    node.damage("k")
-    cluster.cut("n3")
-    with suppress(Corrupt):
-        node.records.read(cluster.nodes["n1"].buckets.get("b").bucket_id, b"k")
-    cluster.mend("n1")
-    return refuses(lambda: node.owned("k"))
+    bed = Bed().know(member("n2", 1, Liveness.SUSPECT))
+    bed.exchange(member("n2", 2))
+    return bed.liveness("n2") == "alive"
 
 
-@probe("refill-counts-too-early")
+@probe("accused-does-not-refute")
 def _() -> bool:
-    cluster = TestCluster(3)
-    cluster.put("n1", "k")
-    cluster.pass_time(1)
-    node = cluster.wipe("n1")
-    return node.read_dependencies.members_awaited(
-        cluster.nodes["n2"].buckets.get("b").bucket_id, b"k"
-    ) == (
-        "n2",
-        "n3",
+    bed = Bed().know(member("n2"))
+    before = bed.swim.me.incarnation
+    accused = bed.swim.me.with_liveness(Liveness.SUSPECT)
+    bed.exchange(accused, by="n2")
+    return bed.swim.me.incarnation > before
+
+
+@probe("suspect-is-dead-for-ever")
+def _() -> bool:
+    cluster = GossipCluster()
+    cluster.form("n1", "n2", "n3")
+    cluster.pass_time(5)
+    cluster.apart("n2")
+    cluster.pass_time(60)
+    cluster.heal()
+    cluster.pass_time(120)
+    return cluster.nodes["n1"].view.is_healthy("n2")
+
+
+@probe("dead-lose-ownership")
+def _() -> bool:
+    cluster = GossipCluster()
+    n1, _, n3 = cluster.form("n1", "n2", "n3")
+    n3.kill()
+    cluster.until(lambda: n1.liveness()["n3"] == "dead", "n3 is dead")
+    return n1.ring() == {"n1", "n2", "n3"}
+
+
+# Changes of the ring.
+
+
+@probe("reads-by-the-coming-ring")
+def _() -> bool:
+    four = tuple(RingMember(f"n{number}") for number in range(1, 5))
+    n1, *_ = GossipCluster().form("n1", "n2", "n3")
+    n1.view.layouts._take(Layout(7, 1, four[:3], four, True))
+    return n1.view.layouts.ring.members == four[:3]
+
+
+def coming() -> TestCluster:
+    """Return a cluster of three nodes with a few files, which a fourth is joining."""
+    cluster = cluster_of(3, 4)
+    fill(cluster, 12)
+    cluster.change(*cluster.names)
+    return cluster
+
+
+@probe("double-write-forgotten")
+def _() -> bool:
+    cluster = coming()
+    bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
+    return (
+        PreferenceCache(cluster.nodes["n1"].view)
+        .preference_list(bucket_id, b"k", 3, False)
+        .second_ring
+        is not None
     )
 
 
-@probe("unready-owner-counts")
+@probe("synced-before-pulling")
 def _() -> bool:
-    cluster = TestCluster(4)
-    cluster.found(*cluster.names)
-    first, *others = cluster.ranking("k")
-    cluster.change(*others)
-    node = cluster.nodes[others[-1]]
-    node.view.is_asked_early = True
-    awaited = node.read_dependencies.members_awaited(node.buckets.get("b").bucket_id, b"k")
-    return set(awaited) == {first, *others[:-1]}
-
-
-@probe("reaped-without-those-away")
-def _() -> bool:
-    cluster = TestCluster(3)
-    cluster.put("n1", "k")
-    cluster.delete("n1", "k")
-    cluster.pass_time(1)
-    cluster.cut("n3")
-    return cluster.reap() == 3
+    cluster = coming()
+    transfer(cluster)
+    keys = [f"k{i}" for i in range(12)]
+    return all(
+        cluster.nodes[n].owned(k).has_history() for k in keys for n in owners_to_be(cluster, k)
+    )

@@ -1,7 +1,8 @@
 """The table of all mutants, by name.
 
-A new mutant belongs into the module of its subject (`of_*.py`) or into a new one. It needs a probe,
-as described in `tests.mutants.probes`, and an entry in `tests.mutants.seeds`.
+A new mutant belongs into the module of its subject (`of_*.py`) or into a new one. It needs a story
+(`tests.mutants.stories`). If most seeds find it, a probe (`tests.mutants.probes`) and an entry in
+`tests.mutants.seeds` will do.
 
 Some faults need two edits, because two precautions make up for each other:
 
@@ -10,11 +11,15 @@ Some faults need two edits, because two precautions make up for each other:
 - A step of a ring change waits for what each member says it has, and for one new owner of each
   partition (`switch-before-synced`).
 - Members are waited for before a step, and before any proposal (`next-before-all-use-the-last`).
+- A new owner and each of its sources wait for members that use an older layout
+  (`pulled-before-all-use-it`).
 - A step waits for a new owner of each partition, and for owners that may be cut off. With one copy,
   both are often the same member (`only-copy-left-behind`).
 """
 
 from __future__ import annotations
+
+from functools import partial
 
 from tests.mutants import (
     of_antientropy,
@@ -31,6 +36,7 @@ from tests.mutants import (
     of_storage,
 )
 from tests.mutants.patch import Mutant
+from tests.mutants.stories import STORIES, goes_right
 
 _MODULES = (
     of_records,
@@ -47,7 +53,11 @@ _MODULES = (
     of_feeds,
 )
 
-SITUATIONS = of_conditions.SITUATIONS_OF | of_feeds.SITUATIONS_OF
+SITUATIONS = {
+    **of_conditions.SITUATIONS_OF,
+    **of_feeds.SITUATIONS_OF,
+    **{name: partial(goes_right, story) for name, story in STORIES.items()},
+}
 """For some mutants, a function that plays a situation and returns True if all goes right in it."""
 
 MUTANTS: dict[str, Mutant] = {

@@ -14,9 +14,10 @@ import dynamo.node
 from dynamo.core import quorum
 from dynamo.core.versions import record
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
-from tests.mutants.probes_of_hosts import PROBES as OTHER_PROBES
+from tests.mutants.probes import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS, SITUATIONS
 from tests.mutants.seeds import KNOWN
+from tests.mutants.stories import STORIES, WrongAnswer
 
 PROBES = OTHER_PROBES | SITUATIONS
 
@@ -56,7 +57,7 @@ def _namespaces() -> Iterator[tuple[str, Mapping[str, Any]]]:
                 yield f"{name}:{key}", vars(value)
 
 
-@pytest.mark.parametrize("name", sorted(MUTANTS))
+@pytest.mark.parametrize("name", sorted(MUTANTS.keys() - STORIES.keys()))
 def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
     """Its probe fails only while the mutant is applied."""
     # This import has loaded all modules of a node. A module that is loaded later gets the original.
@@ -70,6 +71,17 @@ def test_a_mutant_breaks_what_it_says_and_nothing_for_longer(name: str) -> None:
     assert probe()
 
 
+@pytest.mark.parametrize("story", dict.fromkeys(STORIES.values()))
+def test_a_story_goes_right_without_a_mutant(story: Any) -> None:
+    story()
+
+
+@pytest.mark.parametrize("name", sorted(STORIES))
+def test_a_client_gets_a_wrong_answer_in_the_story_of_a_mutant(name: str) -> None:
+    with applied(MUTANTS[name]), pytest.raises(WrongAnswer):
+        STORIES[name]()
+
+
 def test_every_mutant_has_a_probe_and_says_who_should_notice() -> None:
     """The number of mutants also shows that none has replaced another of the same name."""
     assert sorted(PROBES) == sorted(MUTANTS)
@@ -79,10 +91,9 @@ def test_every_mutant_has_a_probe_and_says_who_should_notice() -> None:
         assert mutant.breaks.endswith(".")
 
 
-def test_every_mutant_is_named_with_the_seeds_that_are_known_to_find_it() -> None:
-    """The list is empty if no seed is known. A mutant that a situation shows needs no seed."""
-    assert sorted({*KNOWN, *SITUATIONS}) == sorted(MUTANTS)
-    assert all(seed > 0 for seeds in KNOWN.values() for seed in seeds)
+def test_every_mutant_is_found_by_a_situation_or_by_a_known_seed() -> None:
+    assert sorted([*KNOWN, *SITUATIONS]) == sorted(MUTANTS)
+    assert all(seeds and min(seeds) > 0 for seeds in KNOWN.values())
 
 
 @pytest.mark.parametrize(
