@@ -13,6 +13,8 @@ Other clients do not send these headers, and use the node's configured name or a
 A third check concerns all clients. The same path means different things on the API port and on the
 S3 port, and a signature covers the host with its port. So a request that was signed for one port is
 refused on the other, which is shown by the port in its Host header.
+
+A node also refuses changes from webhooks and mirrors, except on its S3 port.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from functools import lru_cache
 
 from dynamo.api.server.request_head import SAFE_METHODS, RequestHead
+from dynamo.core.delivery.addresses import DELIVERY_HEADER
 from dynamo.errors import BadRequest
 
 Guard = Callable[[RequestHead], None]
@@ -33,6 +36,7 @@ HOSTS_MAX = 1000
 FROM_PAGES = frozenset((b"origin", b"sec-fetch-site"))
 """The headers in which a browser names the page that asks."""
 
+_OF_STRANGERS = FROM_PAGES | {DELIVERY_HEADER}
 _OWN_SITE = frozenset((b"same-origin", b"none"))
 _PORT = re.compile(r":[0-9]*\Z")
 _DEFAULT_PORT = {"http": ":80", "https": ":443"}
@@ -49,7 +53,8 @@ def everybody(head: RequestHead) -> None:
 
 
 def only_members(head: RequestHead) -> None:
-    """Refuse requests of browsers. Only other nodes use the port that this protects."""
+    """Refuse browsers and deliveries. Only other nodes use the port that this protects."""
+    _refuse_delivery(head)
     for name in _SENT_BY_BROWSERS:
         if name in head.fields:
             raise BadRequest("other_site", "This port is for other nodes, not for web pages.")
@@ -72,8 +77,9 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
     def check(head: RequestHead) -> None:
         sent = head.fields.get(b"host", b"")
         require_own(sent)
-        if head.method in SAFE_METHODS or FROM_PAGES.isdisjoint(head.fields):
+        if head.method in SAFE_METHODS or _OF_STRANGERS.isdisjoint(head.fields):
             return
+        _refuse_delivery(head)
         if _asked_by_other_site(head.fields, sent, known):
             raise BadRequest("other_site", "A web page of another site may not change anything.")
 
@@ -105,6 +111,13 @@ def guard_s3(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
     """Return True if a browser sent a request with these headers for a page of another site."""
     return _asked_by_other_site(fields, fields.get(b"host", b""), frozenset())
+
+
+def _refuse_delivery(head: RequestHead) -> None:
+    """Refuse the request of a webhook or a mirror. Its sender does not know all ports of members,
+    and this port might trust it because of its address."""
+    if DELIVERY_HEADER in head.fields:
+        raise BadRequest("misdirected", "Webhooks and mirrors may not call this port of a node.")
 
 
 def _text(value: bytes) -> str:

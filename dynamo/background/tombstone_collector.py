@@ -103,7 +103,9 @@ class TombstoneCollector:
         names = self._names()
         away = [name for name in names if not self.view.is_healthy(name)]
         if away:
-            self._note(f"{', '.join(hosts_of(away))} must be up, because all members have to agree")
+            partly = hosts_of(name for name in names if name not in away)
+            who = ", ".join(f"each process of {h}" if h in partly else h for h in hosts_of(away))
+            self._note(f"{who} must be up, because all members have to agree")
             return False
         await self._load()
         batch = self._gather()

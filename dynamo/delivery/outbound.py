@@ -24,7 +24,14 @@ from twisted.internet.interfaces import (
 from twisted.internet.protocol import Factory
 from zope.interface import implementer
 
-from dynamo.core.delivery.addresses import IpAddress, TargetUrl, can_reach, parse_url, read_ip
+from dynamo.core.delivery.addresses import (
+    DELIVERY_HEADER,
+    IpAddress,
+    TargetUrl,
+    can_reach,
+    parse_url,
+    read_ip,
+)
 from dynamo.delivery.connection import ClosedEarly, TargetAnswer, TargetConnection
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.delivery.trust import TargetTrust
@@ -43,6 +50,8 @@ TIMEOUT_S = 10.0
 LOOK_S = 0.5
 """Seconds between two looks for connections whose time is over. A timer for each request would
 cost more."""
+
+_MARK = DELIVERY_HEADER + b": 1"
 
 
 class Outbound:
@@ -151,7 +160,7 @@ class TargetClient:
         them, and their errors are passed on.
         """
         size = len(body) if isinstance(body, bytes) else length
-        lines = [b"%b %b HTTP/1.1" % (method, path), b"Host: " + self._host]
+        lines = [b"%b %b HTTP/1.1" % (method, path), b"Host: " + self._host, _MARK]
         lines += map(b": ".join, headers.items())
         if size or method in (b"PUT", b"POST"):
             lines.append(b"Content-Length: %d" % size)

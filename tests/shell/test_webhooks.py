@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from dynamo.api import browser_guard
 from dynamo.coordinator.coordinator import STRICT
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.delivery.webhooks import WebhookSender
@@ -228,6 +229,25 @@ def test_a_webhook_at_a_port_of_a_member_is_not_called(port: int) -> None:
     found = store.api("/v1/deliveries")["deliveries"]
     assert len(found) == 3
     assert all("is a port of this cluster" in each["last_error"] for each in found)
+
+
+@pytest.mark.parametrize(
+    ("port", "path"), [(API_PORT, "/v1/background/scrub/pause"), (7000, "/peer/ops")]
+)
+def test_a_member_refuses_a_webhook_at_a_port_that_the_sender_does_not_know(
+    monkeypatch, port: int, path: str
+) -> None:
+    """The sender knows no `listen.admin` of others, no second address, and no proxy."""
+    monkeypatch.setattr("dynamo.node.deliveries.list_own_ports", lambda config, view: ())
+    refusals = []
+    refuse = browser_guard.BadRequest
+    monkeypatch.setattr(browser_guard, "BadRequest", lambda *w: refusals.append(w[1]) or refuse(*w))
+    store = Hooked(2, url=f"http://10.0.0.2:{port}{path}")
+    store.notify(rule())
+    store.put("a")
+    store.settle()
+    assert (store.status()["sent"], store.status()["state"]) == (0, "failing")
+    assert set(refusals) == {"Webhooks and mirrors may not call this port of a node."}
 
 
 def test_a_target_that_fails_its_check_is_shown_although_nothing_waits(monkeypatch) -> None:

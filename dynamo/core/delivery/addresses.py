@@ -9,6 +9,9 @@ from urllib.parse import quote, urlsplit
 
 IpAddress = IPv4Address | IPv6Address
 
+DELIVERY_HEADER = b"x-dynamo-delivery"
+"""The header by which a node knows that a request comes from a webhook or a mirror."""
+
 _PORTS = {"http": 80, "https": 443}
 _AS_IT_IS = "/?%:@!$&'()*+,;=[]"
 
