@@ -13,17 +13,22 @@ from urllib.parse import unquote_to_bytes
 Parameters = Sequence[tuple[bytes, bytes]]
 """Decoded names and values, in the order in which the client sent them."""
 
+REPEATED_MAX = 64
+"""Names and values whose encoding is cached. Signed links have nearly all of them in common."""
+
 
 @lru_cache(maxsize=1)  # The signature and the handler of a request ask one after the other.
 def parse_query(query: bytes) -> Parameters:
     """Return the parameters of a query. A parameter without a value has the value b""."""
-    found = []
-    for piece in filter(None, query.split(b"&")):
-        name, _, value = piece.partition(b"=")
-        if b"%" in piece or b"+" in piece:
-            name, value = unquote_to_bytes(name), decode_value(value)
-        found.append((name, value))
-    return tuple(found)
+    return tuple(map(_parse_parameter, filter(None, query.split(b"&"))))
+
+
+@lru_cache(maxsize=REPEATED_MAX)
+def _parse_parameter(piece: bytes) -> tuple[bytes, bytes]:
+    name, _, value = piece.partition(b"=")
+    if b"%" in piece or b"+" in piece:
+        return unquote_to_bytes(name), decode_value(value)
+    return name, value
 
 
 def split_query(query: bytes) -> list[tuple[bytes, bytes, bytes]]:

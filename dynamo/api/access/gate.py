@@ -116,10 +116,13 @@ class Gate:
         """
         if self.view.was_away():
             await self.view.catch_up()
-        request.access = LimitedAccess(self, NOBODY, request, s3_action)
-        client = self.credentials.identify(request, host_bucket)
-        self._admit(client, request)
-        request.access = LimitedAccess(self, client, request, s3_action)
+        admitted = NOBODY
+        try:
+            client = self.credentials.identify(request, host_bucket)
+            self._admit(client, request)
+            admitted = client
+        finally:
+            request.access = LimitedAccess(self, admitted, request, s3_action)
 
     def _admit(self, client: Client, request: Request) -> None:
         """Raise `Overloaded` if the clients of one key use too much of what all share."""

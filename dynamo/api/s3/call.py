@@ -13,10 +13,7 @@ from dynamo.api.browser_guard import HOSTS_MAX
 from dynamo.api.s3.errors import S3Error
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import ByteSource
-from dynamo.core.query import (
-    count_parameters,
-    parse_query,
-)
+from dynamo.core.query import REPEATED_MAX, count_parameters, parse_query
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import is_id
 from dynamo.core.versions.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
@@ -61,7 +58,10 @@ class S3Call:
 
     def has_headers(self, prefixes: bytes | tuple[bytes, ...]) -> bool:
         """Return True if the name of some header begins with one of these prefixes."""
-        return bool([name for name in self.fields if name.startswith(prefixes)])
+        for name in self.fields:  # noqa: SIM110 - This is much quicker than `any`.
+            if name.startswith(prefixes):
+                return True
+        return False
 
     def header(self, name: str) -> str | None:
         """Return a header as text, or None. Raise `S3Error` if it is not valid UTF-8."""
@@ -131,14 +131,16 @@ def read_query(query: bytes) -> dict[str, str]:
     """Return the parameters of a query. A parameter without a value has the value ""."""
     if count_parameters(query) > PARAMETERS_MAX:
         raise S3Error(400, "InvalidArgument", f"More than {PARAMETERS_MAX} parameters.")
-    found: dict[str, str] = {}
-    for name, value in parse_query(query):
-        text = decode_text(value)
-        if "\0" in text:
-            # With it, a prefix would list what the store keeps beside the objects.
-            raise S3Error(400, "InvalidArgument", "A parameter has a NUL character.")
-        found.setdefault(decode_text(name), text)
-    return found
+    return dict(map(_read_parameter, reversed(parse_query(query))))  # The first of a name counts.
+
+
+@lru_cache(maxsize=REPEATED_MAX)
+def _read_parameter(parameter: tuple[bytes, bytes]) -> tuple[str, str]:
+    name, value = map(decode_text, parameter)
+    if "\0" in value:
+        # With it, a prefix would list what the store keeps beside the objects.
+        raise S3Error(400, "InvalidArgument", "A parameter has a NUL character.")
+    return name, value
 
 
 def check_object_key(key: str) -> str:

@@ -50,6 +50,7 @@ _OVERRIDES = {
     "response-expires": b"Expires",
 }
 _CONTENT_TYPE = "response-content-type"
+_OVERRIDING = frozenset((*_OVERRIDES, _CONTENT_TYPE))
 
 
 async def put(store: S3Store, call: S3Call) -> Answer:
@@ -110,7 +111,7 @@ async def _serve(
             stored.append((b"X-Amz-Mp-Parts-Count", b"%d" % count))
     stored += checksums
     kind = version.content_type or DEFAULT_TYPE
-    if call.query and any(name.startswith("response-") for name in call.query):
+    if not _OVERRIDING.isdisjoint(call.query):
         stored, kind = _override(call, stored, kind)
     shown = Presentation(
         etag=etag_of(version.etag),

@@ -9,7 +9,6 @@ the bucket.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 from twisted.internet.defer import CancelledError
 
@@ -257,7 +256,7 @@ class S3Api:
             return cors.preflight
         if not FROM_PAGES.isdisjoint(call.fields):
             await cors.admit_page(self._store, call, is_open=self._gate is None)
-        chosen = sorted(filter(partial(_is_sub_resource, call), call.query)) if call.query else []
+        chosen = _sub_resources(call) if call.query else []
         operation, action = _find_operation(call, chosen)
         if chosen:
             require_covered(request.head.query, chosen)
@@ -310,13 +309,16 @@ def _find_operation(call: S3Call, chosen: list[str]) -> tuple[Operation, str]:
     return found, action
 
 
-def _is_sub_resource(call: S3Call, name: str) -> bool:
-    """Return True if a query parameter chooses another operation.
+def _sub_resources(call: S3Call) -> list[str]:
+    """Return the query parameters that choose another operation, sorted.
 
     AWS adds sub-resources now and then. They have no value, so a change with such a parameter is
     refused. Otherwise it would change the object or the bucket itself.
     """
-    if name in SUB_RESOURCES or (name == _EVENTS and not call.key):
-        return True
-    is_change = call.method not in ("GET", "HEAD")
-    return is_change and not call.query[name] and not name.lower().startswith("x-amz-")
+    query = call.query
+    found = set(SUB_RESOURCES.intersection(query))
+    if _EVENTS in query and not call.key:
+        found.add(_EVENTS)
+    if call.method not in ("GET", "HEAD") and not all(query.values()):
+        found.update(name for name in query if not (query[name] or name[:6].lower() == "x-amz-"))
+    return sorted(found)

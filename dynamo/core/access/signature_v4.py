@@ -22,9 +22,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 import attrs
 import msgspec
 
-from dynamo.core.query import (
-    parse_query,
-)
+from dynamo.core.query import REPEATED_MAX, parse_query
 from dynamo.errors import AccessDenied
 
 ALGORITHM = b"AWS4-HMAC-SHA256"
@@ -271,7 +269,14 @@ def signing_key(secret: str, scope: bytes) -> bytes:
 
 def sign(key: bytes, text: bytes) -> bytes:
     """Return the signature of a text, as hexadecimal digits."""
-    return hmac.digest(key, text, "sha256").hex().encode()
+    signer = _keyed(key).copy()
+    signer.update(text)
+    return signer.hexdigest().encode()
+
+
+@lru_cache(maxsize=1000)  # To set up an HMAC takes longer than to sign with it.
+def _keyed(key: bytes) -> hmac.HMAC:
+    return hmac.new(key, digestmod="sha256")
 
 
 def read_scope(credential: bytes) -> tuple[str, bytes]:
@@ -291,11 +296,11 @@ def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:
     covered = set(signed)
     if len(covered) < len(signed):
         raise _bad("The signature names a header twice.")
-    missing = {name for name in fields.keys() - covered if name.startswith(b"x-amz-")}
-    if b"host" not in covered:
-        missing.add(b"host")
     # A link signs no body, so it cannot cover the hash of one either.
-    missing.discard(b"x-amz-content-sha256")
+    covered.add(b"x-amz-content-sha256")
+    missing = [name for name in fields if name not in covered and name[:6] == b"x-amz-"]
+    if b"host" not in covered:
+        missing.append(b"host")
     if missing:
         names = ", ".join(sorted(name.decode("latin-1") for name in missing))
         raise AccessDenied("unsigned_header", f"These headers must be signed: {names}.")
@@ -320,7 +325,12 @@ def signed_in_query(query: bytes) -> dict[bytes, bytes]:
     """
     if b"Signature=" not in query:
         return {}
-    return {name.lower(): v for name, v in parse_query(query) if _MOVED.fullmatch(name.lower())}
+    return {name.lower(): value for name, value in parse_query(query) if _is_moved(name)}
+
+
+@lru_cache(maxsize=REPEATED_MAX)
+def _is_moved(name: bytes) -> bool:
+    return _MOVED.fullmatch(name.lower()) is not None
 
 
 def _require_day(time: bytes, scope: bytes) -> None:
@@ -369,6 +379,7 @@ def _canonical_query(query: bytes) -> bytes:
     return b"&".join(map(b"=".join, sorted(pairs)))
 
 
+@lru_cache(maxsize=REPEATED_MAX)
 def _encode(text: bytes) -> bytes:
     return _RESERVED.sub(_escape, text)
 
