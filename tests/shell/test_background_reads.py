@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from dynamo.coordinator.requests import RequestOptions
 from dynamo.errors import QuorumNotMet
 from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.storage.disk.preloader import SLOW_S, Preloader
+from dynamo.storage.disk.preloader import LOOKS_MAX, SLOW_S, Preloader
 from dynamo.storage.disk.worker_threads import run_here
 from dynamo.storage.records.hints import HintStore
 from dynamo.storage.records.record_reader import RecordReader
@@ -262,3 +262,17 @@ def test_nothing_is_begun_if_an_ordinary_read_is_as_good() -> None:
     preloader.is_disk_read = True
     disk.hold("n2", b"other", record("3"))
     assert reads.begin_read(BUCKET_ID, b"long") is None
+
+
+def test_reads_stop_looking_ahead_while_their_bodies_are_in_memory() -> None:
+    """A single read from the disk must not slow down thousands that need none."""
+    disk = Disk()
+    disk.put(b"long", draft("1", BODY))
+    disk.put(b"short", draft("2", b"body"))
+    reads = disk.records
+    reads.preloader = ReadDisk(run_here, lambda: 0.0)
+    for _ in range(LOOKS_MAX):
+        assert reads.begin_read(BUCKET_ID, b"short") is None
+    assert reads.begin_read(BUCKET_ID, b"long") is None
+    reads.preloader.note_background_read(0.0, has_ended=True)
+    assert reads.begin_read(BUCKET_ID, b"long") is not None

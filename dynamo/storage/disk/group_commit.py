@@ -24,7 +24,7 @@ from dynamo.errors import NotReady, Overloaded
 from dynamo.storage.disk.engine import Engine, Job
 from dynamo.storage.disk.worker_threads import Run
 
-GATHER_EACH_S = 0.0003
+GATHER_EACH_S = 0.0002
 """Seconds that the next commit waits for more jobs, for each write in the last commit. Waiting pays
 because a commit costs far more than a write in it. A single writer does not wait."""
 

@@ -55,6 +55,10 @@ INDEX_WEIGHT = 1 / 32
 QUIET_S = 10.0
 """Seconds without a slow read after which the reactor's thread reads by itself again."""
 
+LOOKS_EACH = 20
+LOOKS_MAX = 1000
+"""Reads that may look ahead in vain for each read that has waited for the disk, and in a row."""
+
 T = TypeVar("T")
 
 
@@ -92,6 +96,10 @@ class Preloader:
         self._long_until = 0.0
         self.reads_until = 0.0
         """Time until which the disk counts as read. Later, everything that is used is in memory."""
+
+        self.looks_left = LOOKS_MAX
+        """Further reads that may ask in vain if their body is in memory. To ask takes time, so it
+        only pays while many bodies are not."""
 
         self._cold = 1.0
         """The part of the records that were not in memory, of those that were read lately."""
@@ -202,6 +210,7 @@ class Preloader:
         """Take into account that a thread has waited so many seconds for some pages."""
         now = self.seconds()
         self.reads_until = now + QUIET_S
+        self.looks_left = min(self.looks_left + LOOKS_EACH, LOOKS_MAX)
         self._mean += WEIGHT * (waited / pages - self._mean)
         if self._mean > SLOW_S:
             self._slow_until = now + QUIET_S

@@ -124,7 +124,8 @@ class RecordReader:
         or if the disk is so slow that another thread has to wait for it. Then use `fetch`.
         """
         preloader = self.preloader
-        if not preloader.is_disk_read or preloader.is_needed or self.hints.has_any():
+        is_worth = preloader.looks_left > 0 and preloader.is_disk_read
+        if not is_worth or preloader.is_needed or self.hints.has_any():
             return None
         row, began = row_keys.row(bucket_id, key), preloader.seconds()
         try:
@@ -136,7 +137,10 @@ class RecordReader:
         now = preloader.seconds()
         if now - began > NOTED_S:
             preloader.note_read(began)  # Pages of the index were missing.
-        return BegunRead(self.engine, preloader, row, record, number, now) if number else None
+        if not number:
+            preloader.looks_left -= 1
+            return None
+        return BegunRead(self.engine, preloader, row, record, number, now)
 
     def _would_wait(self, bucket_id: bytes, key: bytes, whole: bool) -> bool:
         """Return True if `read` would probably wait long for the disk.
