@@ -24,7 +24,7 @@ from dynamo.api.parameters import WRITE_OPTIONS, read_pairs
 from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import SMALL_READ, StreamingBody, read_all
 from dynamo.api.write_headers import FILE, check_signed, read_small, refuse_unheeded
-from dynamo.coordinator.memory_budget import MemoryLease
+from dynamo.coordinator.bodies.memory_budget import MemoryLease
 from dynamo.coordinator.requests import ByteSource
 from dynamo.errors import BadRequest, TooLarge
 

@@ -7,23 +7,19 @@ the part that does the work: `WriteCoordinator`, `ReadCoordinator`, `FileContent
 
 from __future__ import annotations
 
-from collections.abc import (
-    AsyncIterator,
-    Callable,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Literal
 
 import attrs
 from msgspec.structs import replace
 
+from dynamo.coordinator.bodies.contents import FileContents
+from dynamo.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.coordinator.buckets.bucket_closing import BucketClosing
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
 from dynamo.coordinator.conditional.conditional_writes import ConditionalOrder, ConditionalWriter
 from dynamo.coordinator.conditional.write_back import WriteBack
-from dynamo.coordinator.contents import FileContents
 from dynamo.coordinator.listing import Lister
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.read_repair import ReadRepair
@@ -44,10 +40,10 @@ from dynamo.coordinator.requests import (
     to_the_end,
 )
 from dynamo.coordinator.secrets.encryption import Encryption
-from dynamo.coordinator.uploads import INLINE_MAX, BodyTransfer
 from dynamo.coordinator.versioning.file_counts import FileCounts
 from dynamo.coordinator.versioning.file_versions import FileVersions
 from dynamo.coordinator.versioning.version_writer import VersionWriter
+from dynamo.coordinator.write_waves import WriteWaves
 from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.ring.preference_list import PreferenceList
@@ -105,6 +101,7 @@ class Coordinator:
     lister: Lister
     tokens: ContextTokens
     encryption: Encryption
+    waves: WriteWaves = attrs.field(init=False)
     contents: FileContents = attrs.field(init=False)
     versions: FileVersions = attrs.field(init=False)
     version_writer: VersionWriter = attrs.field(init=False)
@@ -115,6 +112,7 @@ class Coordinator:
 
     def __attrs_post_init__(self) -> None:
         writer, rng = self.writer, self.bodies.rng
+        self.waves = WriteWaves(writer.clock)
         self.contents = FileContents(
             self.view, self.preferences, self.defaults, self.bodies, self.encryption
         )
@@ -288,7 +286,10 @@ class Coordinator:
         write = self.bodies.write_id(attempt) if asked is None else asked.write
         raw, ring = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, terms, write)
+        turn = self.waves.enter()
         try:
+            if turn is not None:
+                await turn
             if has_limit and length is None:
                 await self._require_room(found, key, upload, received.draft.size, attempt)
             # The ring or the bucket may have changed while the body arrived.
@@ -296,21 +297,29 @@ class Coordinator:
             if found is not before or self.view.layout is not ring:
                 terms = self.terms(found, options, "write")
             order = WriteOrder(found.bucket_id, raw, received.draft, context, terms, attempt, left)
-            if asked is not None:
-                written = await to_the_end(self.conditional.write(asked, received.draft))
-            elif _keeps_versions(found, key):
-                written = await self.version_writer.store(found, key, order)
-            else:
-                written = await self.writer.write(order)
+            written = await self._write(found, key, order, asked)
         except BaseException:
             self.bodies.discard(received)
             raise
+        finally:
+            self.waves.leave()
         if written.is_repeated:
             self.bodies.discard(received)  # The earlier try has stored its own chunks.
         elif received.keepers:
             self.contents.release_fallbacks(received, found, raw, terms)
         await self.closing.require_open(found)
         return written
+
+    def _write(
+        self, bucket: Bucket, key: str, order: WriteOrder, asked: ConditionalOrder | None
+    ) -> Awaitable[WriteResult]:
+        """Start a PUT whose body has arrived, with the writer for its kind."""
+        if asked is not None:
+            assert order.draft is not None
+            return to_the_end(self.conditional.write(asked, order.draft))
+        if _keeps_versions(bucket, key):
+            return self.version_writer.store(bucket, key, order)
+        return self.writer.write(order)
 
     def _is_heeded(self, condition: Condition, bucket: Bucket) -> bool:
         """Return False for a guard in a bucket that takes no conditions."""

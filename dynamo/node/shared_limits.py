@@ -23,7 +23,7 @@ from dynamo.api.server.site import AccessCheck, Audit, ErrorFormat, Observer, Si
 from dynamo.api.server.spool import Spool
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.config.schema import LimitsConfig
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 
 PEERS_PART = 0.25
 """The part of the memory that is reserved for requests of peers."""

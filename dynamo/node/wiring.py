@@ -40,13 +40,14 @@ from dynamo.api.ring_overview import RingOverviewApi
 from dynamo.api.server.site import Audit
 from dynamo.cluster.membership import Membership
 from dynamo.config import Config, ConfigError
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.coordinator.buckets.bucket_totals import BucketTotals
 from dynamo.coordinator.context_tokens import tokens_of_cluster
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.first_release_requests import FirstReleaseRequests
 from dynamo.coordinator.listing import Lister
-from dynamo.coordinator.memory_budget import MemoryBudget
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.read_repair import ReadRepair
 from dynamo.coordinator.reads import ReadCoordinator
@@ -54,7 +55,6 @@ from dynamo.coordinator.replication import ReplicationContext
 from dynamo.coordinator.secrets.access_keys import AccessKeys
 from dynamo.coordinator.secrets.encryption import Encryption
 from dynamo.coordinator.secrets.sealing_key import SealingKeys
-from dynamo.coordinator.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.access.bucket_limits import BucketLimits
 from dynamo.core.ring.hosts import host_of

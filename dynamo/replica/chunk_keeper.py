@@ -1,7 +1,7 @@
 """Keeps chunks that a download still needs, although their file may have been replaced meanwhile.
 
 The node that serves the download tells every owner which chunks it still needs. It repeats that
-while the download lasts (`dynamo.coordinator.downloads`).
+while the download lasts (`dynamo.coordinator.bodies.downloads`).
 """
 
 from __future__ import annotations

@@ -133,7 +133,7 @@ MUTANTS = (
                 "if False:",
             ),
             Edit(
-                "dynamo.coordinator.uploads:BodyTransfer.write_id",
+                "dynamo.coordinator.bodies.uploads:BodyTransfer.write_id",
                 "if attempt is None else attempt.write",
                 "",
             ),

@@ -11,7 +11,7 @@ from twisted.logger import LogLevel
 
 from dynamo.background.repair import anti_entropy, partition_sync
 from dynamo.config.schema import RepairConfig
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.record import EMPTY, Record

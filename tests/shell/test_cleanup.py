@@ -11,7 +11,7 @@ import pytest
 
 from dynamo.background.rebalance import cleanup as clearing_module
 from dynamo.background.rebalance.cleanup import RETRY_S
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.repair.merkle import fingerprint
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.errors import NotReady

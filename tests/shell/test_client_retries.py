@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import Attempt, RequestOptions
-from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.coordinator.writes import RENEWAL_S
 from dynamo.core.versions.record import REPLACED_MAX, RETRIED_MS
 from dynamo.core.versions.reservations import SLOTS_MAX

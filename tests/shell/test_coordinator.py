@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES, STAGED_S
 from dynamo.coordinator.requests import (
     Defaults,
     QuorumOptions,
@@ -13,7 +14,6 @@ from dynamo.coordinator.requests import (
     Upload,
     resolve_options,
 )
-from dynamo.coordinator.uploads import CHUNK_BYTES, STAGED_S
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.errors import (
     BadRequest,

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from dynamo.background.repair import corruption_repair
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import Attempt, RequestOptions
-from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.core.events.happenings import Happening
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.record import Record

@@ -8,8 +8,8 @@ import pytest
 
 from dynamo.background.rebalance import partition_pull
 from dynamo.background.rebalance.partition_pull import LOST_RETRY_S, ROUND_MAX
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import RequestOptions
-from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.core.layout.layout import Layout
 from dynamo.core.versions.record import Record
 from dynamo.errors import NotReady, QuorumNotMet

@@ -11,13 +11,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, gatherResults
 
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.coordinator.requests import (
     Attempt,
     RequestOptions,
     Upload,
     WriteResult,
 )
-from dynamo.coordinator.uploads import CHUNK_BYTES, StoredBody
 from dynamo.coordinator.versioning.version_changes import change_notes, remove_version
 from dynamo.core.versions.documents import make_documents, text_of
 from dynamo.core.versions.file_versions import NULL, VERSIONING, FileVersion, record_key

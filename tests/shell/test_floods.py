@@ -16,7 +16,7 @@ from dynamo.api.server.errors import Answer
 from dynamo.api.server.optional_tls import OptionalTls
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes, Site, site
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 from tests.support.http import (
     Client,
     Clock,

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.api.peer_api import BATCH_BYTES_MAX
 from dynamo.api.write_headers import META_BYTES_MAX
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.versions.record import Record, make_draft
 from dynamo.core.versions.size_limits import CHUNKS_MAX, RECORD_BYTES_MAX, VERSIONS_MAX, size_of
 from dynamo.errors import DynamoError, PeerRefused, TooManyVersions

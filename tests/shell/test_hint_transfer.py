@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.background.rebalance.partition_pull import RETRY_S
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.ring.ring import Ring, RingMember
 from dynamo.interfaces import Liveness
 from tests.shell.test_ownership_transfer import (

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.background.repair import hinted_handoff as handoff_module
 from dynamo.background.repair.hinted_handoff import LACKING_S
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.events.happenings import Happening
 from dynamo.core.versions.record import Record
 from dynamo.errors import Corrupt

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.access.entries import Right
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.documents import make_documents

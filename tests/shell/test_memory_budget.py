@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from dynamo.coordinator.memory_budget import (
+from dynamo.coordinator.bodies.memory_budget import (
     FREE_EVERY_S,
     HARSH_S,
     LENT_S,

@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.background.rebalance import partition_pull, pull_pass
 from dynamo.background.rebalance.partition_pull import GRANT_S, LOST_RETRY_S, NO_ROOM, RETRY_S
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.versions.record import EMPTY
 from dynamo.errors import NotReady
 from dynamo.replica.delivery import other_members

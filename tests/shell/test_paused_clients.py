@@ -15,9 +15,9 @@ from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes, site
 from dynamo.api.server.spool import Spool
-from dynamo.coordinator.downloads import PIECE_BYTES
-from dynamo.coordinator.memory_budget import PAUSE_S, WATCHED_MIN, MemoryBudget
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.downloads import PIECE_BYTES
+from dynamo.coordinator.bodies.memory_budget import PAUSE_S, WATCHED_MIN, MemoryBudget
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.storage.disk.worker_threads import run_here
 from tests.support.cluster import TestCluster, body_of
 from tests.support.http import Client, Clock, request_bytes

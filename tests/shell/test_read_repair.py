@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.coordinator import read_repair
-from dynamo.coordinator.uploads import INLINE_MAX
+from dynamo.coordinator.bodies.uploads import INLINE_MAX
 from dynamo.wire import peer_messages
 from tests.support.cluster import TestCluster
 

@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.api.s3.multipart import parts as stored_parts
 from dynamo.api.s3.multipart import pending
-from dynamo.coordinator import uploads
+from dynamo.coordinator.bodies import uploads
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import WriteResult
 from dynamo.errors import QuorumNotMet

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.background.repair import scrub as scrub_module
 from dynamo.background.repair.scrub import SLOW_PART, Scrubber
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.storage.disk.chunks import digest_of
 from dynamo.storage.disk.preloader import Preloader
 from tests.support.cluster import SCRUB_BYTES_PER_S, SCRUB_INTERVAL_S, TestCluster, body_of

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from dynamo.coordinator.downloads import PIECE_BYTES
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.downloads import PIECE_BYTES
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import RequestOptions, Upload
-from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.core.chunk_uses import ChunkUses
 from dynamo.errors import MissingChunks
 from tests.support.cluster import Body, TestCluster, body_of

@@ -13,15 +13,15 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.api.write_headers import check_digests
-from dynamo.coordinator.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
-from dynamo.coordinator.downloads import SILENT_S
-from dynamo.coordinator.memory_budget import MemoryBudget
-from dynamo.coordinator.requests import RequestOptions, Upload
-from dynamo.coordinator.uploads import (
+from dynamo.coordinator.bodies.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
+from dynamo.coordinator.bodies.downloads import SILENT_S
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.uploads import (
     CHUNK_BYTES,
     INLINE_MAX,
     StoredBody,
 )
+from dynamo.coordinator.requests import RequestOptions, Upload
 from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge
 from dynamo.replica.delivery import deliver_record
 from dynamo.wire import peer_messages

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import RequestOptions, Upload
-from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.core.versions.actors import node_of
 from dynamo.core.versions.record import Record
 from dynamo.errors import QuorumNotMet

@@ -9,8 +9,8 @@ import pytest
 from twisted.python.failure import Failure
 
 from dynamo.background.rebalance import partition_pull
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import RequestOptions
-from dynamo.coordinator.uploads import CHUNK_BYTES
 from dynamo.core.versions.record import Record
 from dynamo.errors import QuorumNotMet
 from dynamo.sim.world.world import World

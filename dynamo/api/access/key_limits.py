@@ -7,7 +7,7 @@ a time.
 from __future__ import annotations
 
 from dynamo.api.server.request import Request
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.errors import Overloaded
 
 

@@ -30,6 +30,7 @@ from dynamo.api.s3.xml import element, xml_answer
 from dynamo.api.server.access import stored_rights
 from dynamo.api.server.conditional import evaluate
 from dynamo.api.server.errors import Answer
+from dynamo.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.coordinator.requests import ReadResult, Upload
 from dynamo.coordinator.secrets.encryption import (
     KEY_META,
@@ -39,7 +40,6 @@ from dynamo.coordinator.secrets.encryption import (
     require_allowed,
     require_no_customer_key,
 )
-from dynamo.coordinator.uploads import StoredBody, StreamedBody
 from dynamo.core.retention.tags import tags_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.metadata import CHECKSUM_MARK, shown_meta

@@ -27,8 +27,8 @@ from dynamo.api.s3.store import READS, WRITES, S3Store, version_headers
 from dynamo.api.s3.uploads import read_document, refuse_unsupported
 from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
+from dynamo.coordinator.bodies.unfinished_uploads import gather
 from dynamo.coordinator.requests import require_recent_read
-from dynamo.coordinator.unfinished_uploads import gather
 from dynamo.coordinator.versioning.version_changes import remove_version
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import BucketProperties

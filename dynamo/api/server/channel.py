@@ -13,7 +13,7 @@ replaces how requests are received:
 - Requests that a client sends without waiting for responses (pipelining, RFC 9112 §9.3.2) wait in a
   buffer. One turn of the reactor starts at most one, and none while the client does not read.
 - All bytes that the connection holds count in the memory budget of its port
-  (`dynamo.coordinator.memory_budget`).
+  (`dynamo.coordinator.bodies.memory_budget`).
 
 A connection passes through these states:
 

@@ -18,7 +18,7 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 
 CONNECTIONS = 10_000
 GUESTS_MAX = 64

@@ -15,7 +15,7 @@ from dynamo.api.server.errors import Answer, answer_error
 from dynamo.api.server.spool import Spool
 from dynamo.api.server.turns import Turns
 from dynamo.cluster.pause_detector import PauseDetector
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 
 SERVER = b"dynamo"
 

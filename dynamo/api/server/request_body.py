@@ -17,7 +17,7 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from dynamo.api.server.spool import SLOT_BYTES, Slot, Spool
-from dynamo.coordinator.memory_budget import MemoryBudget, MemoryLease
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget, MemoryLease
 from dynamo.coordinator.requests import ByteSource
 from dynamo.errors import BadRequest, TooLarge
 

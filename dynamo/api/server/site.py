@@ -22,7 +22,7 @@ from dynamo.api.server.port import ErrorFormat, Observer, Port, Waited
 from dynamo.api.server.request import Request
 from dynamo.api.server.router import AccessCheck, Rest, Router
 from dynamo.cluster.pause_detector import PauseDetector
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 
 __all__ = ["AccessCheck", "ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "site"]
 

@@ -20,7 +20,7 @@ from blake3 import blake3
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.errors import Overloaded
 from dynamo.storage.disk.worker_threads import Run
 from dynamo.wire.content_cipher import CONTENT_KEY_BYTES, NO_NONCE, crypt_from

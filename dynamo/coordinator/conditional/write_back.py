@@ -15,12 +15,12 @@ from twisted.internet.defer import Deferred
 
 from dynamo.asking.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.asking.timeout_queue import TimeoutQueue
+from dynamo.coordinator.bodies.uploads import INLINE_MAX
 from dynamo.coordinator.conditional.majority import MajorityInquiry
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.reads import fetch_contents
 from dynamo.coordinator.replication import ReplicationContext
 from dynamo.coordinator.requests import QuorumOptions
-from dynamo.coordinator.uploads import INLINE_MAX
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import Record

@@ -21,10 +21,10 @@ from collections.abc import Callable
 import attrs
 import msgspec
 
+from dynamo.coordinator.bodies.unfinished_uploads import STRICT, remove_upload
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.listing import FETCH, MergedScan
 from dynamo.coordinator.requests import ReadResult, require_recent_read
-from dynamo.coordinator.unfinished_uploads import STRICT, remove_upload
 from dynamo.coordinator.versioning.version_changes import remove_version, replace_version
 from dynamo.coordinator.versioning.version_scan import VersionScan
 from dynamo.core.retention.lifecycle import (

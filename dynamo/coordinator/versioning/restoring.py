@@ -6,10 +6,10 @@ from collections.abc import AsyncGenerator, Mapping
 
 import attrs
 
+from dynamo.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.coordinator.coordinator import STRICT, Coordinator
 from dynamo.coordinator.requests import ReadResult, Upload
 from dynamo.coordinator.secrets.encryption import CLUSTER_KEY, KEY_META, default_key, key_kind
-from dynamo.coordinator.uploads import StoredBody, StreamedBody
 from dynamo.core.versions.file_versions import FileVersion
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.metadata import CHECKSUM_MARK, HIDDEN_MARK, shown_meta

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
+from dynamo.coordinator.bodies.uploads import ReceivedBody, StoredBody
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import (
     SOON_S,
@@ -21,7 +22,6 @@ from dynamo.coordinator.requests import (
     require_recent_read,
     stays,
 )
-from dynamo.coordinator.uploads import ReceivedBody, StoredBody
 from dynamo.core.retention.object_lock import least_stamp
 from dynamo.core.versions.documents import Document, Documents, join_documents
 from dynamo.core.versions.file_versions import NULL, record_key

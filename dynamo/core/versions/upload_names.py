@@ -1,6 +1,6 @@
 """Keys of the records that hold uploads which are not complete.
 
-`dynamo.coordinator.unfinished_uploads` describes them.
+`dynamo.coordinator.bodies.unfinished_uploads` describes them.
 """
 
 from __future__ import annotations

@@ -14,8 +14,8 @@ from html import escape
 
 import attrs
 
+from dynamo.coordinator.bodies.unfinished_uploads import gather
 from dynamo.coordinator.secrets.encryption import key_kind
-from dynamo.coordinator.unfinished_uploads import gather
 from dynamo.core.delivery.version_plan import FOREIGN, MARKER, plan_versions
 from dynamo.core.retention.tags import TAGS, tags_of
 from dynamo.core.versions.file_versions import NULL, is_delete_marker

@@ -11,9 +11,9 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.coordinator.bodies.unfinished_uploads import gather
 from dynamo.coordinator.coordinator import STRICT
 from dynamo.coordinator.secrets.encryption import KEY_META, key_kind
-from dynamo.coordinator.unfinished_uploads import gather
 from dynamo.core.delivery.offers import (
     BODY_BYTES_MAX,
     OFFERS_MAX,

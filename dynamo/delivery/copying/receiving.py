@@ -12,6 +12,13 @@ from hashlib import blake2b
 import attrs
 from msgspec.structs import replace
 
+from dynamo.coordinator.bodies.unfinished_uploads import (
+    find_parts,
+    gather,
+    join_chunks,
+    remove_upload,
+)
+from dynamo.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.coordinator.coordinator import STRICT, Coordinator
 from dynamo.coordinator.requests import ByteSource, Upload, WriteOrder
 from dynamo.coordinator.secrets.encryption import (
@@ -20,8 +27,6 @@ from dynamo.coordinator.secrets.encryption import (
     default_key,
     require_allowed,
 )
-from dynamo.coordinator.unfinished_uploads import find_parts, gather, join_chunks, remove_upload
-from dynamo.coordinator.uploads import StoredBody, StreamedBody
 from dynamo.core.delivery.mirrors import mirrors_of
 from dynamo.core.delivery.offer_checks import bad_offer, check_offer, list_actions
 from dynamo.core.delivery.offers import (

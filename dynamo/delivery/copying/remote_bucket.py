@@ -17,8 +17,8 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.coordinator.unfinished_uploads import PARTS_MAX
-from dynamo.coordinator.uploads import CHUNK_BYTES
+from dynamo.coordinator.bodies.unfinished_uploads import PARTS_MAX
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.core.access.signature_v4 import (
     ALGORITHM,
     ClientSignature,

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.api.server.request_head import RequestHead
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 
 PASSED_MAX = 250
 """Requests that may be on one link. Linux takes up to 253 descriptors in one call."""

@@ -14,7 +14,7 @@ from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import BufferedBody
 from dynamo.api.server.request_head import SAFE_METHODS
 from dynamo.api.server.site import Site
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 from dynamo.core.ring.hosts import index_of
 from dynamo.errors import NotReady
 from dynamo.host.passing import link as links

@@ -123,6 +123,8 @@ def a_new_owner_is_down_during_the_whole_change(s, a, b, c, d):
     s.start(d)
     s.until(lambda: s.view(d).joined and s.view(d).layout == s.view(b).layout)
     expect(s.read(d, r=1), ["x"], REFUSED)
+    s.run(30)
+    expect(s.read(d, r=1), ["x"])
 
 
 def leave_on_a_fallback(s, a, b, c, d):

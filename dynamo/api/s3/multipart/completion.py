@@ -53,9 +53,14 @@ from dynamo.api.s3.uploads import DEFAULT_TYPE, read_condition, read_document, r
 from dynamo.api.s3.xml import child_text, element, parse, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request_body import BufferedBody
+from dynamo.coordinator.bodies.unfinished_uploads import (
+    PARTS_MAX,
+    gather,
+    join_chunks,
+    remove_upload,
+)
 from dynamo.coordinator.requests import Attempt, Upload, WriteResult, to_the_end
 from dynamo.coordinator.secrets.encryption import default_key
-from dynamo.coordinator.unfinished_uploads import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.core.versions.file_versions import versioning_of
 from dynamo.core.versions.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.core.versions.parts import PARTS_META, Part, encode_parts

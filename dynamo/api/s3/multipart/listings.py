@@ -18,8 +18,8 @@ from dynamo.api.s3.rights.owners import owners_in
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.xml import element, xml_answer
 from dynamo.api.server.errors import Answer
+from dynamo.coordinator.bodies.unfinished_uploads import find_parts
 from dynamo.coordinator.requests import ListEntry
-from dynamo.coordinator.unfinished_uploads import find_parts
 from dynamo.core.versions.documents import Documents
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.metadata import CHECKSUM_MARK

@@ -28,10 +28,10 @@ from dynamo.api.s3.objects import written_headers
 from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_upload
 from dynamo.api.server.errors import Answer
+from dynamo.coordinator.bodies.unfinished_uploads import PARTS_MAX, find_parts
+from dynamo.coordinator.bodies.uploads import FILE_BYTES_MAX, StreamedBody
 from dynamo.coordinator.requests import Upload, require_client
 from dynamo.coordinator.secrets.encryption import KEY_META, key_kind
-from dynamo.coordinator.unfinished_uploads import PARTS_MAX, find_parts
-from dynamo.coordinator.uploads import FILE_BYTES_MAX, StreamedBody
 from dynamo.core.versions.record import Version
 from dynamo.errors import CallersFault, TooLarge
 from dynamo.wire.content_cipher import NONCE_BYTES, crypt_from

@@ -2,7 +2,7 @@
 
 **Uploads.** A body of up to `INLINE_MAX` bytes is stored inside the record. A larger one is cut
 into chunks of `CHUNK_BYTES`, named by their BLAKE3 digest. Each chunk goes to all targets while the
-next one arrives (`dynamo.coordinator.chunk_fan_out`).
+next one arrives (`dynamo.coordinator.bodies.chunk_fan_out`).
 
 **Downloads.** Chunks are sent one after the other, each from any node that has it and verified
 against its digest. The next chunk is fetched while the client reads the present one.
@@ -23,8 +23,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.asking.timeout_queue import TimeoutQueue
-from dynamo.coordinator.chunk_fan_out import ChunkFanOut, free_chunks
-from dynamo.coordinator.downloads import (
+from dynamo.coordinator.bodies.chunk_fan_out import ChunkFanOut, free_chunks
+from dynamo.coordinator.bodies.downloads import (
     PIECE_BYTES,
     SILENT_S,
     ChunkLease,
@@ -33,7 +33,7 @@ from dynamo.coordinator.downloads import (
     Keep,
     PauseWatch,
 )
-from dynamo.coordinator.memory_budget import MemoryBudget
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 from dynamo.coordinator.requests import Attempt, Upload
 from dynamo.core.quorum import JointQuorum
 from dynamo.core.versions.documents import make_documents

@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.asking.poll import Poll
-from dynamo.coordinator.memory_budget import MemoryLease
+from dynamo.coordinator.bodies.memory_budget import MemoryLease
 from dynamo.core.quorum import JointQuorum, fault_clause
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.interfaces import Replica

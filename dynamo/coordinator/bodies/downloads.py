@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 
 from dynamo.asking.poll import Inquiry
 from dynamo.asking.timeout_queue import TimeoutQueue
-from dynamo.coordinator.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
+from dynamo.coordinator.bodies.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
 from dynamo.errors import MissingChunks
 from dynamo.interfaces import Replica
 from dynamo.wire.peer_messages import ChunksKeep, ChunksReply

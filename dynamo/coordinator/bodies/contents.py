@@ -1,7 +1,7 @@
 """The contents of files on their way between clients and members, and their encryption.
 
-`dynamo.coordinator.uploads` moves the bytes. This module chooses how: a body may arrive with its
-request, or lie on some members already.
+`dynamo.coordinator.bodies.uploads` moves the bytes. This module chooses how: a body may arrive with
+its request, or lie on some members already.
 """
 
 from __future__ import annotations
@@ -12,6 +12,14 @@ from functools import partial
 import attrs
 from msgspec.structs import replace
 
+from dynamo.coordinator.bodies.uploads import (
+    BodyTransfer,
+    ChunkTargets,
+    ReceivedBody,
+    StagedBody,
+    StoredBody,
+    StreamedBody,
+)
 from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.requests import (
     Defaults,
@@ -21,14 +29,6 @@ from dynamo.coordinator.requests import (
     require_reachable,
 )
 from dynamo.coordinator.secrets.encryption import KEY_META, Encryption, default_key
-from dynamo.coordinator.uploads import (
-    BodyTransfer,
-    ChunkTargets,
-    ReceivedBody,
-    StagedBody,
-    StoredBody,
-    StreamedBody,
-)
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.parts import PARTS_META, Part, decode_parts, list_size
 from dynamo.core.versions.record import Version

@@ -17,9 +17,9 @@ from typing import Any, TypeVar
 from blake3 import blake3
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ListEntry, RequestOptions, to_the_end
-from dynamo.coordinator.uploads import CHUNK_BYTES, StoredBody
 from dynamo.core.versions.record import Version
 from dynamo.core.versions.upload_names import list_key, marker, parts_prefix
 

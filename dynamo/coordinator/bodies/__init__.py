@@ -1,0 +1,1 @@
+"""The bodies of files on their way between clients and members."""
