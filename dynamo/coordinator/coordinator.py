@@ -286,7 +286,7 @@ class Coordinator:
         write = self.bodies.write_id(attempt) if asked is None else asked.write
         raw, ring = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, terms, write)
-        turn = self.waves.enter()
+        turn = self.waves.enter(terms.n)
         try:
             if turn is not None:
                 await turn

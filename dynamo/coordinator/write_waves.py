@@ -5,7 +5,7 @@ that is several times that of one more write in it. Writes that start together s
 step. Left alone, the clients of a busy node drift apart into many small groups.
 
 So while many clients write, a new write waits for those that are about to come. The writes of a few
-clients never wait.
+clients never wait. Nor do those with one copy: they take a single commit, which gathers by itself.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ class WriteWaves:
         self._waiting: list[Deferred[None]] = []
         self._timer: IDelayedCall | None = None
 
-    def enter(self) -> Deferred[None] | None:
+    def enter(self, copies: int) -> Deferred[None] | None:
         """Count a write. Return None if it may start now, or a Deferred that fires when it may."""
         self._present += 1
         if self._present > self._crowd:
             self._crowd = self._present
-        if self._crowd < CROWD_MIN:
+        if self._crowd < CROWD_MIN or copies == 1:
             return None
         turn: Deferred[None] = Deferred()
         self._waiting.append(turn)

@@ -23,7 +23,7 @@ class Clients:
             self.clock.callLater(self.rng.uniform(0, write_s), self.send)
 
     def send(self):
-        sent, turn = self.clock.seconds(), self.waves.enter()
+        sent, turn = self.clock.seconds(), self.waves.enter(3)
         if turn is None:
             self.start(None, sent)
         else:
@@ -77,7 +77,7 @@ def test_no_write_waits_longer_than_the_limit(count, write_s):
 def test_writes_that_hang_delay_a_single_client_only_a_little():
     clients = Clients(1)
     for _ in range(50):
-        clients.waves.enter()
+        clients.waves.enter(3)
     clients.run(0.1)
     clients.run(0.1)
     assert 0 < max(clients.waits) < WAIT_MAX_S / 10
@@ -87,21 +87,26 @@ def test_nobody_waits_once_the_crowd_has_gone():
     clock = Clock()
     waves = WriteWaves(clock)
     for _ in range(30):
-        waves.enter()
+        waves.enter(3)
     clock.advance(WAIT_MAX_S)
     for _ in range(30):
         waves.leave()
-    assert waves.enter() is not None
+    assert waves.enter(3) is not None
     clock.advance(WAIT_MAX_S)
-    assert waves.enter() is None
+    assert waves.enter(3) is None
     assert not clock.getDelayedCalls()
 
 
 def test_a_write_whose_client_leaves_does_not_stop_its_wave():
     clock = Clock()
     waves = WriteWaves(clock)
-    gone, staying = [waves.enter() for _ in range(CROWD_MIN + 1)][-2:]
+    gone, staying = [waves.enter(3) for _ in range(CROWD_MIN + 1)][-2:]
     gone.addErrback(lambda _: waves.leave())
     gone.cancel()
     clock.advance(WAIT_MAX_S)
     assert staying.called
+
+
+def test_writes_with_one_copy_never_wait():
+    waves = WriteWaves(Clock())
+    assert [waves.enter(1) for _ in range(50)] == [None] * 50
