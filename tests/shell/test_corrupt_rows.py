@@ -243,6 +243,24 @@ def test_chunk_references_are_recounted_at_the_next_start_after_a_corruption() -
     assert not accounting.needs_recount(again.engine.view())
 
 
+def test_a_record_that_was_corrupt_in_a_rebuild_of_the_store_counts_after_its_repair() -> None:
+    """The rebuild has counted without it, and has left no request for a recount."""
+    disk = Disk()
+    was = disk.put(b"k", draft("1", b"12345"))
+    break_record(disk, b"k")
+    set_aside(disk, b"k")
+
+    def count_without_it(txn, effects) -> None:
+        txn.delete("meta", accounting.DOUBTFUL)
+        effects.sizes[BUCKET_ID] = accounting.BucketSize(-1, 0, -5)
+
+    now(disk.records.submit(count_without_it, frees_space=True))
+    mend(disk, b"k", was)
+    again = Disk(disk)
+    again.sweep()
+    assert again.records.totals() == (1, 5)
+
+
 @settings(max_examples=examples(50))
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 3)), max_size=20), st.integers(0, 20))
 def test_a_recount_is_right_although_records_change_meanwhile(

@@ -280,6 +280,11 @@ def resume_actor_epoch(txn: Transaction) -> None:
 def note_lost_record(txn: Transaction) -> None:
     """Start a new actor epoch and request a recount, because a corrupt record was found."""
     next_actor_epoch(txn)
+    request_recount(txn)
+
+
+def request_recount(txn: Transaction) -> None:
+    """Let the next start count references and sizes again."""
     write_fact(txn, DOUBTFUL, _U64.pack(_epoch_number(txn)))
 
 

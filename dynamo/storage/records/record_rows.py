@@ -245,10 +245,12 @@ def _index(
 ) -> None:
     """Update the indexes and sizes for a change of an owned record.
 
-    `old` is None if the row was corrupt. Its size is not known then, so the sizes stay.
+    `old` is None if the row was corrupt. Its size is not known then, so a recount is due.
     """
     key_index.update_index(effects, bucket_id, key, old, new)
     effects.changed.append((bucket_id, key, old, new))
     tombstone_index.note(txn, bucket_id, key, old, new)
-    if old is not None:
+    if old is None:
+        accounting.request_recount(txn)
+    else:
         accounting.count_change(effects, bucket_id, key, old, new)
