@@ -77,9 +77,8 @@ class BackgroundApi:
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         name = decode_path(encoded.encode())
-        asked = {other.name for other in self.processes.others()}
-        answers = await self.processes.ask_all(order, name)
-        if silent := asked - answers.keys():
+        answers, silent = await self.processes.order_all(order, name)
+        if silent:
             raise NotReady(
                 f"Not all processes of this node have confirmed the order: {spoken_names(silent)} "
                 "did not answer. Send it again."

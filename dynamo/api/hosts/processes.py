@@ -11,6 +11,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from dynamo.asking.poll import Poll
 from dynamo.core.ring.hosts import index_of
@@ -21,6 +22,10 @@ from dynamo.wire.peer_messages import PeerReply, PeerRequest
 
 PATIENCE_S = 1.5
 """Seconds for which a process waits for the others of its host."""
+
+ORDER_TRIES, ORDER_PAUSE_S = 3, 0.25
+"""Tries to give an order to a process, and the seconds between them. A stale rumour of its death
+breaks the requests to a process, which refutes it in a moment."""
 
 Answerer = Callable[[str], Awaitable[bytes]]
 """Returns this process's answer for the argument of a question."""
@@ -57,7 +62,20 @@ class OwnProcesses:
         """Return the answers of this process and of the others, in the order of the processes."""
         answers = {self.me: await self._topics[topic](argument)}
         answers |= await self.ask(self.others(), topic, argument)
-        return {name: answers[name] for name in sorted(answers, key=index_of)}
+        return _in_order(answers)
+
+    async def order_all(self, topic: str, argument: str) -> tuple[dict[str, bytes], set[str]]:
+        """Return the answers to an order that may be repeated, and the processes that gave none."""
+        asked = {other.name: other for other in self.others()}
+        answers = await self.ask_all(topic, argument)
+        for _ in range(ORDER_TRIES - 1):
+            if asked.keys() <= answers.keys():
+                break
+            await deferLater(self.clock, ORDER_PAUSE_S)
+            asked |= {other.name: other for other in self.others()}
+            silent = [other for name, other in asked.items() if name not in answers]
+            answers |= await self.ask(silent, topic, argument)
+        return _in_order(answers), asked.keys() - answers.keys()
 
     async def ask_eldest(self, topic: str, argument: str = "") -> bytes:
         """Return the answer of the process that has run longest, or else that of this one."""
@@ -75,3 +93,7 @@ class OwnProcesses:
             poll.ask(other.name, other.call(HostQuestion(topic, argument)))
         await poll.wait(PATIENCE_S)
         return {name: a.body for name, a in poll.answers.items() if isinstance(a, HostAnswer)}
+
+
+def _in_order(answers: dict[str, bytes]) -> dict[str, bytes]:
+    return {name: answers[name] for name in sorted(answers, key=index_of)}
