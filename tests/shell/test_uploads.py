@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.api.write_headers import check_digests
-from dynamo.coordinator.bodies.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
+from dynamo.coordinator.bodies.chunk_fan_out import FREE_AGAIN_S, LAG_MAX, WARM_CHUNKS, WINDOW
 from dynamo.coordinator.bodies.downloads import SILENT_S
 from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 from dynamo.coordinator.bodies.uploads import (
@@ -339,6 +339,22 @@ def test_an_upload_fails_in_time_if_all_other_replicas_hang() -> None:
         cluster.run(cluster.put_later("n1", "k", body_of(20 * CHUNK_BYTES)), seconds=25)
     cluster.pass_time(30)
     assert stored(cluster)[0] == 0
+
+
+def test_a_replica_that_was_cut_off_when_an_upload_failed_frees_its_chunks_later() -> None:
+    cluster = TestCluster(3)
+    for link in cluster.around("n3"):
+        link.deaf = True
+    body = Body(body_of(3 * CHUNK_BYTES), breaks_at=CHUNK_BYTES + 1)
+    with pytest.raises(BadRequest):
+        cluster.put("n1", "k", upload={"body": body})
+    cluster.pass_time(1)
+    cluster.cut("n3")
+    cluster.pass_time(60)
+    assert stored(cluster) == [0, 0, 1]
+    cluster.heal()
+    cluster.pass_time(FREE_AGAIN_S + 1)
+    assert stored(cluster) == [0, 0, 0]
 
 
 @pytest.mark.parametrize("damage", [None, b"flipped"])

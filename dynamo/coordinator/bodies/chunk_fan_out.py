@@ -12,11 +12,12 @@ from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
 
 from dynamo.asking.poll import Poll
 from dynamo.coordinator.bodies.memory_budget import MemoryLease
 from dynamo.core.quorum import JointQuorum, fault_clause
-from dynamo.errors import QuorumNotMet, StorageFull
+from dynamo.errors import PeerUnreachable, QuorumNotMet, StorageFull
 from dynamo.interfaces import Replica
 from dynamo.replica.delivery import ASK_MAX, Fetch, send_missing_chunks
 from dynamo.wire.peer_messages import ChunksDiscard
@@ -33,6 +34,9 @@ LAG_MAX = 6
 
 STRAGGLE_S = 1.0
 """Seconds for which an upload waits for the other targets when enough of them have all chunks."""
+
+FREE_TRIES, FREE_AGAIN_S = 60, 5.0
+"""Tries to tell a node that an upload has ended, and the seconds between them."""
 
 
 class _Piece(NamedTuple):
@@ -118,14 +122,16 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._unwanted = tuple(digests)
         for name, replica in self._replicas.items():
             if not self._behind[name]:
-                free_chunks(replica, self._unwanted, self.upload)
+                free_chunks(replica, self._unwanted, self.upload, self.clock)
 
     def note_answer(self, name: _Piece, answer: None) -> None:
         if self._record_s is not None:
             # The target may have the record already, with chunks from another node. It would keep
             # these ones for a record that never comes.
             replica, digests = self._replicas[name.target], self._under_way[name.number][0]
-            self.clock.callLater(self._record_s, free_chunks, replica, digests, self.upload)
+            self.clock.callLater(
+                self._record_s, free_chunks, replica, digests, self.upload, self.clock
+            )
         self._arrived(name)
 
     def note_error(self, name: _Piece, error: BaseException) -> None:
@@ -152,7 +158,7 @@ class ChunkFanOut(Poll[_Piece, None]):
     def _arrived(self, piece: _Piece) -> None:
         self._behind[piece.target] -= 1
         if self._unwanted and not self._behind[piece.target]:
-            free_chunks(self._replicas[piece.target], self._unwanted, self.upload)
+            free_chunks(self._replicas[piece.target], self._unwanted, self.upload, self.clock)
         self._release(piece.number)
 
     def _release(self, number: int) -> None:
@@ -190,7 +196,20 @@ class ChunkFanOut(Poll[_Piece, None]):
         raise QuorumNotMet("write", *self._needed.shortfall(self._keeping_up.keys()), why)
 
 
-def free_chunks(replica: Replica, digests: Sequence[bytes], upload: bytes) -> None:
-    """Tell a node that an upload needs these chunks no more."""
-    freed = replica.call(ChunksDiscard(tuple(digests), upload))
-    freed.addErrback(lambda _: None)  # A node that is down finds its unused chunks later.
+def free_chunks(
+    replica: Replica,
+    digests: Sequence[bytes],
+    upload: bytes,
+    clock: IReactorTime,
+    tries: int = FREE_TRIES,
+) -> None:
+    """Tell a node that an upload needs these chunks no more.
+
+    A node that never hears it frees them after its next start, or after a day.
+    """
+
+    def try_again(failure: Failure) -> None:
+        if tries > 1 and failure.check(PeerUnreachable):
+            clock.callLater(FREE_AGAIN_S, free_chunks, replica, digests, upload, clock, tries - 1)
+
+    replica.call(ChunksDiscard(tuple(digests), upload)).addErrback(try_again)

@@ -267,7 +267,7 @@ class BodyTransfer:
     def discard(self, received: ReceivedBody) -> None:
         """Delete the chunks of a body whose write has failed, unless a record refers to them."""
         for name in received.keepers if received.draft.chunks else ():
-            free_chunks(self.view.replica(name), received.draft.chunks, received.upload)
+            free_chunks(self.view.replica(name), received.draft.chunks, received.upload, self.clock)
 
     async def share(
         self, stored: StoredBody, upload: Upload, targets: ChunkTargets, write: bytes
