@@ -1,9 +1,11 @@
 """Measures what listeners cost a PUT, and whether a webhook learns everything while nodes die.
 
     python bench/events.py [--only cost|kills] [--rounds 5] [--seconds 4] [--writes 10000]
+                           [--against COMMIT]
 
 `cost`: the CPU time of three nodes for each PUT of 4 KiB, until the listener has got it. Each round
-takes all kinds of listeners in turn. Look at the ratio of the medians.
+takes all kinds of listeners in turn. Look at the ratio of the medians. With `--against`, nodes of
+that commit take turns too, without a listener.
 
 `kills`: clients write and delete through S3 while the nodes are killed in turn. The receiver
 refuses every third request. The time counts from the last write until it has the store's state.
@@ -30,13 +32,14 @@ from threading import Event
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from bench.against import export
 from bench.clients import Spec
 from bench.load import KIB, load, say
 from bench.nodes import ROOT, Process, free_port, start_nodes, stop_all
 
 CLIENTS, WRITERS = 32, 8
 WARM_S, DOWN_S, UP_S = 2.0, 3.0, 1.0
-RATIO_MAX, CATCH_UP_S = 1.15, 30.0
+CATCH_UP_S = 30.0
 LISTENERS = {
     "nobody": "nobody",
     "reader": "a reader of the feed",
@@ -44,6 +47,8 @@ LISTENERS = {
     "batched": "a webhook with `records_per_request: 100`",
 }
 """The listener of each bucket. A webhook has the name of its bucket."""
+
+WEBHOOKS = ("single", "batched")
 
 
 def ask(port: int, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
@@ -110,6 +115,8 @@ def cost_of_put(nodes: Sequence[Process], bucket: str, prefix: str, seconds: flo
     """Return the microseconds of CPU for each PUT, including all that follows it."""
 
     def is_current() -> bool:
+        if bucket not in WEBHOOKS:
+            return True
         told = json.loads(require(nodes[0].port, "GET", f"/v1/buckets/{bucket}/deliveries"))
         return all(each["state"] == "current" for each in told["deliveries"])
 
@@ -123,24 +130,33 @@ def cost_of_put(nodes: Sequence[Process], bucket: str, prefix: str, seconds: flo
     return (sum(node.cpu() for node in nodes) - before) / row.result.operations * 1e6
 
 
-def measure_cost(nodes: Sequence[Process], s3_port: int, rounds: int, seconds: float) -> None:
+def measure_cost(
+    nodes: Sequence[Process], s3_port: int, earlier: Sequence[Process], asked: argparse.Namespace
+) -> None:
+    """Print the costs. `earlier` are the nodes of another commit, if there is one."""
     costs: dict[str, list[float]] = {bucket: [] for bucket in LISTENERS}
+    before: list[float] = []
     for bucket in LISTENERS:
         require(s3_port, "PUT", f"/{bucket}")
-        if bucket in ("single", "batched"):
+        if bucket in WEBHOOKS:
             add_webhook(s3_port, bucket)
     cost_of_put(nodes, "single", "warm", WARM_S)
-    for number in range(rounds):
+    if earlier:
+        cost_of_put(earlier, "nobody", "warm", WARM_S)
+    for number in range(asked.rounds):
         for bucket in sorted(LISTENERS, reverse=bool(number % 2)):
-            costs[bucket].append(cost_of_put(nodes, bucket, str(number), seconds))
+            costs[bucket].append(cost_of_put(nodes, bucket, str(number), asked.seconds))
+        if earlier:
+            before.append(cost_of_put(earlier, "nobody", str(number), asked.seconds))
+    against = asked.against or "a commit"
     say("")
-    print(f"| PUT of 4 KiB, {CLIENTS} clients, for | µs | ratio | at most {RATIO_MAX} |")
-    print("| --- | ---: | ---: | --- |")
+    print(f"| PUT of 4 KiB, {CLIENTS} clients, for | µs | times nobody's | times {against}'s |")
+    print("| --- | ---: | ---: | ---: |")
     for bucket, listener in LISTENERS.items():
         cost = statistics.median(costs[bucket])
         ratio = cost / statistics.median(costs["nobody"])
-        mark = "ok" if ratio <= RATIO_MAX else "MISSED"
-        print(f"| {listener} | {cost:.0f} | {ratio:.2f} | {mark} |")
+        to_earlier = f"{cost / statistics.median(before):.2f}" if before else "-"
+        print(f"| {listener} | {cost:.0f} | {ratio:.2f} | {to_earlier} |")
 
 
 def write(s3_ports: Sequence[int], bucket: str, writer: int, count: int) -> None:
@@ -215,6 +231,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=4.0, help="how long each load runs")
     parser.add_argument("--writes", type=int, default=10_000)
+    parser.add_argument("--against", metavar="COMMIT", help="also measure this commit")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
     port, s3_ports = free_port(), [free_port() for _ in range(3)]
@@ -227,15 +244,21 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="dynamo-events-") as name:
         command = [sys.executable, str(ROOT / "bench" / "receiver.py"), str(port)]
         receiver, nodes = Process("receiver", command, port, Path(name)), []
+        earlier: list[Process] = []
         try:
             more = f"events: {json.dumps({'webhooks': webhooks})}\n"
             nodes = start_nodes(Path(name), more=more, s3_ports=s3_ports)
             if arguments.only != "cost":
                 measure_kills(nodes, s3_ports, receiver, arguments.writes)
             if arguments.only != "kills":
-                measure_cost(nodes, s3_ports[0], arguments.rounds, arguments.seconds)
+                if arguments.against:
+                    (folder := Path(name, "earlier")).mkdir()
+                    tree, ports = export(arguments.against, folder), [free_port() for _ in range(3)]
+                    earlier = start_nodes(folder, tree=tree, s3_ports=ports)
+                    require(ports[0], "PUT", "/nobody")
+                measure_cost(nodes, s3_ports[0], earlier, arguments)
         finally:
-            stop_all([*nodes, receiver])
+            stop_all([*nodes, *earlier, receiver])
 
 
 if __name__ == "__main__":
