@@ -46,6 +46,7 @@ from dynamo.coordinator.versioning.version_writer import VersionWriter
 from dynamo.coordinator.write_waves import WriteWaves
 from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.retention.object_lock import can_lock
+from dynamo.core.ring.hosts import host_of
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.core.versions.conditions import Condition, Guard
@@ -112,7 +113,8 @@ class Coordinator:
 
     def __attrs_post_init__(self) -> None:
         writer, rng = self.writer, self.bodies.rng
-        self.waves = WriteWaves(writer.clock)
+        view, host = self.view, host_of(self.view.name)
+        self.waves = WriteWaves(writer.clock, lambda: len(view.ring.members_of(host)))
         self.contents = FileContents(
             self.view, self.preferences, self.defaults, self.bodies, self.encryption
         )

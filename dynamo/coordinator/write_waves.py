@@ -10,6 +10,8 @@ clients never wait. Nor do those with one copy: they take a single commit, which
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
@@ -19,6 +21,9 @@ CROWD_MIN = 8
 WAVE_FULL = 20
 """A wave of so many writes starts at once. So a node with more clients receives one wave while the
 disks store another."""
+
+WAVE_FULL_ON_HOST = 14
+"""The same on a host with several processes. A client's next write may go to another one."""
 
 WAIT_EACH_S = 0.002
 WAIT_MAX_S = 0.024
@@ -30,10 +35,14 @@ be about to send the next ones."""
 
 
 class WriteWaves:
-    """The writes of one node. Each calls `enter`, and `leave` when it has ended in any way."""
+    """The writes of one node. Each calls `enter`, and `leave` when it has ended in any way.
 
-    def __init__(self, clock: IReactorTime) -> None:
-        self._clock = clock
+    `processes()` returns the number of processes on this host.
+    """
+
+    def __init__(self, clock: IReactorTime, processes: Callable[[], int] = lambda: 1) -> None:
+        self._clock, self._processes = clock, processes
+        self._full = WAVE_FULL
         self._present = 0
         """Writes that wait or are in progress."""
         self._crowd = 0
@@ -54,7 +63,7 @@ class WriteWaves:
         if self._timer is None:
             share = RETURN_SHARE if self._present == 1 else 1
             self._timer = self._clock.callLater(self._wait_s * share, self._start_wave)
-        elif len(self._waiting) == min(self._crowd, WAVE_FULL):
+        elif len(self._waiting) == min(self._crowd, self._full):
             self._timer.reset(0)  # Requests that have arrived already still join it.
         return turn
 
@@ -68,5 +77,6 @@ class WriteWaves:
     def _start_wave(self) -> None:
         wave, self._waiting, self._timer = self._waiting, [], None
         self._crowd, self._wait_s = self._present, min(len(wave) * WAIT_EACH_S, WAIT_MAX_S)
+        self._full = WAVE_FULL_ON_HOST if self._processes() > 1 else WAVE_FULL
         for turn in wave:
             turn.callback(None)

@@ -7,7 +7,13 @@ import random
 import pytest
 from twisted.internet.task import Clock
 
-from dynamo.coordinator.write_waves import CROWD_MIN, WAIT_MAX_S, WAVE_FULL, WriteWaves
+from dynamo.coordinator.write_waves import (
+    CROWD_MIN,
+    WAIT_MAX_S,
+    WAVE_FULL,
+    WAVE_FULL_ON_HOST,
+    WriteWaves,
+)
 
 STEP_S = 0.0001
 
@@ -110,3 +116,18 @@ def test_a_write_whose_client_leaves_does_not_stop_its_wave():
 def test_writes_with_one_copy_never_wait():
     waves = WriteWaves(Clock())
     assert [waves.enter(1) for _ in range(50)] == [None] * 50
+
+
+@pytest.mark.parametrize(("processes", "full"), [(1, WAVE_FULL), (2, WAVE_FULL_ON_HOST)])
+def test_a_full_wave_starts_at_once(processes, full):
+    clock = Clock()
+    waves = WriteWaves(clock, lambda: processes)
+    for _ in range(50):
+        waves.enter(3)
+    clock.advance(WAIT_MAX_S)
+    first, *_ = [waves.enter(3) for _ in range(full - 1)]
+    clock.advance(0)
+    assert not first.called
+    waves.enter(3)
+    clock.advance(0)
+    assert first.called
