@@ -425,6 +425,19 @@ def retry_of_a_plain_write_overlaps_its_first_try(stage):
     stage.read("z")
 
 
+@situation("c", a=200, b=200, c=200, versionings=("Enabled",))
+def first_try_from_a_clock_that_is_ahead_arrives_last(stage):
+    stage.create("y", "a")
+    ahead = stage.node("x").hybrid
+    ahead.tick(stage.cluster.wall_ms() + 2000)
+    stage.reach("x", Merge="")
+    stage.put("x", "b", may_repeat=True)
+    stage.repeat("y", "b")
+    stage.replace("z", "b", "c")
+    stage.reach("x")
+    stage.read("z")
+
+
 def repeat_after_others(stage, count):
     stage.step_s = 0.2  # The retry comes within a minute.
     stage.create("x", "a")

@@ -57,6 +57,17 @@ MUTANTS = (
         versioning="Enabled",
     ),
     _without(
+        "newest-try-stays",
+        "With versioning, a late first try hides what has followed its retry.",
+        "first_try_from_a_clock_that_is_ahead_arrives_last",
+        Edit(
+            "dynamo.coordinator.versioning.file_versions:_TriesScan.rank",
+            "made[0] not in self.bases",
+            "True",
+        ),
+        versioning="Enabled",
+    ),
+    _without(
         "place-without-etag",
         "A conditional version passes all plain writes with the stamp of its base.",
         "two_plain_writes_have_one_stamp",

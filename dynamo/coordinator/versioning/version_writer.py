@@ -50,7 +50,8 @@ class VersionWriter:
                     written = await self._store_new(key, order, place)
                 else:
                     written = await self._store_retry(bucket, key, order, attempt)
-                if self.writer.clock.seconds() - began > RETRIED_S or not attempt.first:
+                is_late = self.writer.clock.seconds() - began > RETRIED_S
+                if is_late or not attempt.first or order.left():
                     kept = await self._keep_one_try(order, key, attempt.write, written.version_id)
                     written = replace(written, version_id=kept)
                 return written
@@ -100,12 +101,13 @@ class VersionWriter:
         return found
 
     async def _keep_one_try(self, order: WriteOrder, key: str, write: bytes, made: str) -> str:
-        """Delete the versions that several tries of a write have made, except the newest.
+        """Delete the versions that several tries of a write have made, except one. Return its id.
 
-        `made` is the id of the version that this try has made. Return the id of the newest. Two
-        tries may run at the same moment, or one of them on a node that fell asleep in the middle.
-        The client most likely has the answer to its last try. If a client has deleted that version
-        since, the others go too, and this raises `Replaced`.
+        `made` is the id of the version that this try has made. Two tries may run at the same
+        moment, or one of them on a node that fell asleep in the middle. The client most likely has
+        the answer to its last try, so the newest stays, unless it would hide the conditional
+        versions that follow another. If a client has deleted the one that stays, the others go too,
+        and this raises `Replaced`.
         """
         _, tries = await self.versions.tries(order.bucket_id, order.terms, key, write, made)
         for version_id, record in tries[1:]:
@@ -117,7 +119,7 @@ class VersionWriter:
                 )
         if not tries:
             return made
-        newest, record = tries[0]
+        kept, record = tries[0]
         if not record.siblings():
             raise Replaced
-        return newest
+        return kept
