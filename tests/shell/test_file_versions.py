@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from dynamo.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.coordinator.requests import (
@@ -19,6 +19,7 @@ from dynamo.coordinator.requests import (
     WriteResult,
 )
 from dynamo.coordinator.versioning.version_changes import change_notes, remove_version
+from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.versions.documents import make_documents, text_of
 from dynamo.core.versions.file_versions import NULL, VERSIONING, FileVersion, record_key
 from dynamo.errors import ConcurrentVersions, NoSuchFile, QuorumNotMet, Replaced
@@ -136,6 +137,25 @@ def test_a_repeated_write_makes_one_version(late: bool) -> None:
     assert tries[0] == tries[1]
     assert len(bucket.page().versions) == 3
     assert bucket.content("k") == b"other"
+
+
+def test_a_quick_first_try_whose_client_has_gone_is_compared_with_the_retry(monkeypatch) -> None:
+    bucket, arrived = VersionedBucket(), Deferred()
+    cluster, write = bucket.cluster, WriteCoordinator.write
+
+    async def write_late(writer, order):
+        if writer is cluster.nodes["n1"].coordinator.writer and not arrived.called:
+            await arrived
+        return await write(writer, order)
+
+    monkeypatch.setattr(WriteCoordinator, "write", write_late)
+    first = begin_try(bucket, "n1", first=True)
+    cluster.pass_time(0.1)
+    first.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    cluster.wait(begin_try(bucket, "n3"))
+    arrived.callback(None)
+    cluster.pass_time(1)
+    assert len(bucket.page().versions) == 1
 
 
 def delete_for_good(bucket: VersionedBucket, version_id: str, how: str) -> None:

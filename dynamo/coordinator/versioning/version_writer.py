@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 
 import attrs
 from msgspec.structs import replace
+from twisted.internet.defer import CancelledError
 
 from dynamo.coordinator.conditional.conditional_writes import ConditionalOrder, ConditionalWriter
 from dynamo.coordinator.requests import Attempt, WriteOrder, WriteResult, stays, to_the_end
@@ -41,6 +42,8 @@ class VersionWriter:
         if attempt is None:
             return await self._store_new(key, order, place)
 
+        has_left = False
+
         async def store_once(attempt: Attempt) -> WriteResult:
             # Until all tries are compared, the nodes remember it if a client has deleted one.
             grace = self.writer.replication.grace
@@ -51,7 +54,7 @@ class VersionWriter:
                 else:
                     written = await self._store_retry(bucket, key, order, attempt)
                 is_late = self.writer.clock.seconds() - began > RETRIED_S
-                if is_late or not attempt.first or order.left():
+                if is_late or not attempt.first or has_left:
                     kept = await self._keep_one_try(order, key, attempt.write, written.version_id)
                     written = replace(written, version_id=kept)
                 return written
@@ -60,7 +63,11 @@ class VersionWriter:
 
         # If the client leaves while a disk stands still, the version may be stored all the same.
         # Then it has to be compared with that of the client's next try.
-        return await to_the_end(store_once(attempt))
+        try:
+            return await to_the_end(store_once(attempt))
+        except CancelledError:
+            has_left = True
+            raise
 
     async def _store_at(self, key: str, order: WriteOrder, place: VersionPlace) -> WriteResult:
         """Store a version in a record that others may write too."""
