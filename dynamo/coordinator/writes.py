@@ -46,7 +46,7 @@ from dynamo.coordinator.stamp_inquiries import StampInquiries, find_audience
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions import isolated_writes
 from dynamo.core.versions.hybrid_clock import HybridClock
-from dynamo.core.versions.record import EMPTY, Record
+from dynamo.core.versions.record import EMPTY, Context, Record, join_contexts
 from dynamo.core.versions.size_limits import VERSIONS_MAX, VERSIONS_NOTED, check_growth
 from dynamo.errors import (
     DynamoError,
@@ -356,16 +356,24 @@ class WriteCoordinator:
         latest: bool,
         *,
         whole: bool = False,
+        wanted: Context | None = None,
     ) -> Record:
         """Return what other owners hold of a key that this node may have lost or missed.
 
-        With `whole`, the versions come with their content.
+        With `whole`, the versions come with their content. One answer that covers the context
+        `wanted` is enough.
         """
+
+        def has_wanted() -> bool:
+            replies = (r for r in poll.answers.values() if isinstance(r, peer_messages.ReadReply))
+            contexts = (reply.record.context for reply in replies)
+            return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
+
         poll = Poll[str, peer_messages.PeerReply](self.clock)
         op = peer_messages.Read(bucket_id, key, whole)
         for name in lacked:
             poll.ask(name, self.replication.view.replica(name).call(op))
-        await poll.wait(2 * ASK_NEXT_AFTER_S)
+        await poll.wait(2 * ASK_NEXT_AFTER_S, has_wanted)
         known = EMPTY
         for reply in poll.answers.values():
             assert isinstance(reply, peer_messages.ReadReply)
@@ -382,6 +390,8 @@ class WriteCoordinator:
         would replace what was written since.
         """
         terms = order.terms
+        if order.context and not terms.strict:
+            stamp = max(stamp, await self._stamp_of_seen(order, preference) + 1)
         audience = find_audience(preference.owners, asked, terms.strict, terms.timeout)
         if audience is None:
             return stamp
@@ -392,6 +402,17 @@ class WriteCoordinator:
         if knows_write:
             raise OtherTryStored
         return max(stamp, highest + 1)
+
+    async def _stamp_of_seen(self, order: WriteOrder, preference: PreferenceList) -> int:
+        """Return a stamp that is at least that of the version which the client has read.
+
+        With a sloppy quorum, most owners may lack that version.
+        """
+        place = (order.bucket_id, order.key)
+        known = await self._read_from_others(*place, preference.names, True, wanted=order.context)
+        if order.attempt is not None and known.has_write(order.write):
+            raise OtherTryStored
+        return max((version.stamp for version in known.versions), default=0)
 
 
 def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str) -> WriteResult:

@@ -158,6 +158,18 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "read-version-outlives-its-delete",
+        "A write with a context asks only most owners for the stamp of what its client has read.",
+        ("I10",),
+        (
+            Edit(
+                "dynamo.coordinator.writes:WriteCoordinator._raise_stamp",
+                "order.context and not terms.strict",
+                "False",
+            ),
+        ),
+    ),
+    Mutant(
         "stamp-below-what-it-replaces",
         "A write's time stamp comes from the clock alone, so it may be older than the version that "
         "the write replaces.",

@@ -138,6 +138,18 @@ def a_node_whose_clock_is_behind_has_missed_a_write(s, a, b):
     expect(s.read(b), ["new"])
 
 
+@shows("read-version-outlives-its-delete", conflicts="latest")
+def a_client_deletes_a_version_that_most_owners_lack(s, a, b, c, d):
+    s.world.node(c).hybrid.tick(s.world.node(c).coordinator.writer.wall_ms() + 2000)
+    s.lose(Merge, to=a)
+    s.lose(Merge, to=b)
+    s.put("k", "x", at=c, w=1)
+    seen = s.get("k", at=c, r=3).context
+    s.write(a, None, context=seen, w=1)
+    s.mend()
+    expect(s.read(d, r=3), [])
+
+
 @shows("stamp-below-what-it-replaces", size=2, conflicts="latest")
 def the_last_write_has_the_stamp_of_a_clock_that_is_far_ahead(s, a, b):
     nothing = s.get("k").context
