@@ -412,7 +412,7 @@ def version_reaches_one_owner_and_is_replaced(stage):
     stage.read("z")
 
 
-@situation("c", a=200, b=200, c=200, versionings=("Enabled",))
+@situation("c", "c", a=200, b=200, c=200, versionings=("Enabled",))
 def retry_of_a_plain_write_overlaps_its_first_try(stage):
     stage.create("y", "a")
     stage.reach("x", Merge="")
@@ -421,7 +421,10 @@ def retry_of_a_plain_write_overlaps_its_first_try(stage):
     stage.repeat("y", "b")
     stage.reach("x")
     stage.replace("z", "b", "c")
+    stage.reach("y", Scan="")  # So it cannot compare the tries.
+    stage.read("z")
     stage.reach("y")
+    stage.repeat("y", "b")
     stage.read("z")
 
 
