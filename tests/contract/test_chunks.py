@@ -127,6 +127,15 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
     assert FileChunks(tmp_path / "chunks", run_here).has(digest)
 
 
+def test_a_start_syncs_the_chunks_that_a_killed_process_has_left(tmp_path, monkeypatch) -> None:
+    FileChunks(tmp_path, run_here)
+    path, synced = file_of(tmp_path, digest_of(WHOLE)), []
+    path.write_bytes(WHOLE)
+    monkeypatch.setattr(chunks_module, "sync_directory", synced.append)
+    assert FileChunks(tmp_path, run_here).has(digest_of(WHOLE))
+    assert synced == [str(path.parent)]
+
+
 def test_has_of_the_simulated_store_is_true_only_once_a_chunk_is_durable() -> None:
     clock = Clock()
     shelves, digest = ChunkFiles(clock.seconds), digest_of(WHOLE)
@@ -392,7 +401,7 @@ def test_files_sync_the_bytes_then_rename_then_sync_the_directory(
 ) -> None:
     """Only this order survives a power cut.
 
-    Writing the same chunk again costs no sync, except in a new process.
+    Writing the same chunk again costs no sync. A new process syncs its directory at the start.
     """
     chunks = FileChunks(tmp_path, run_here)
     seen = Syscalls(monkeypatch)
@@ -404,9 +413,10 @@ def test_files_sync_the_bytes_then_rename_then_sync_the_directory(
     assert seen.calls == []
 
     again = FileChunks(tmp_path, run_here)
+    assert seen.calls[-1] == f"fsync {name[:2]}"
     seen.calls.clear()
     store(again, b"data")
-    assert seen.calls == [f"fsync {name[:2]}"]
+    assert seen.calls == []
 
 
 def test_files_many_threads_can_write_read_and_delete_the_same_chunks(tmp_path: Path) -> None:

@@ -279,20 +279,16 @@ def deleted_and_crashed(seed: int, seconds: float) -> bool:
     return drive.open().chunks.has(digest)
 
 
-def test_writing_a_chunk_again_waits_until_it_is_durable(
+def test_a_start_makes_the_chunks_of_a_killed_process_durable(
     clock: Clock, drive: SimulatedDrive
 ) -> None:
-    """The second writer is also told that the chunk survives a power cut.
-
-    This holds in a new process, too.
-    """
+    """A record may name such a chunk without anybody writing it again."""
     disk, digest = drive.open(), digest_of(b"data")
     disk.chunks.write(digest, b"data")
     until(clock, lambda: digest in drive.written().chunks)
     drive.kill()
-    disk = drive.open()
     assert drive.chunks_durable == {}
-    wait(clock, disk.chunks.write(digest, b"data"))
+    assert drive.open().chunks.has(digest)
     assert drive.chunks_durable == {digest: b"data"}
 
 

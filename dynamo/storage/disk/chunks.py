@@ -188,6 +188,11 @@ class FileChunks:
         with suppress(OSError):
             for unfinished in os.listdir(self._temp):
                 os.unlink(os.path.join(self._temp, unfinished))
+        # `has` vouches for the chunks of an earlier process, which may have died before its fsync.
+        for shelf in self._shelves:
+            with suppress(OSError), os.scandir(shelf.path) as files:
+                if next(files, None) is not None:
+                    shelf.sync()
 
     def doubt(self) -> None:
         """Set `is_doubted` at a start, and bring back the chunks that were set aside."""
