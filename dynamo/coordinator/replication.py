@@ -11,7 +11,7 @@ rings, and each of them needs W acknowledgements (`dynamo.core.layout.layout`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any
 
@@ -27,11 +27,11 @@ from dynamo.coordinator.requests import QuorumOptions
 from dynamo.core.barriers import GracePeriods
 from dynamo.core.quorum import WriteTally
 from dynamo.core.ring.preference_list import PreferenceList, Target
-from dynamo.core.versions.record import Context, Record
-from dynamo.errors import DynamoError, MissingChunks, QuorumNotMet, StorageFull
+from dynamo.core.versions.record import EMPTY, Context, Record
+from dynamo.errors import DynamoError, MissingChunks, PeerUnreachable, QuorumNotMet, StorageFull
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
-from dynamo.replica.delivery import deliver_record
+from dynamo.replica.delivery import deliver_record, tell_until_heard
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire.peer_messages import Merge, MergeReply, PeerReply
 
@@ -249,6 +249,14 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
     def finish(self) -> None:
         if not self.answered.called:
             self._answer_if_decided(is_late=True)
+        if self._unhinted:
+            # No node has acknowledged. But one that was silent may have stored the record.
+            silent = [
+                target.name
+                for target, error in self.errors.items()
+                if isinstance(error, PeerUnreachable) and error.sent
+            ]
+            self._ask_for_hints_later(silent, self._unhinted)
         self._replication.grace.leave(self._since)
 
     def _stand_in_for(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
@@ -294,7 +302,21 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
                 return
             except DynamoError as failed:
                 error = failed
-        raise error or QuorumNotMet("hint", 0, 1)
+        if not isinstance(error, PeerUnreachable):
+            raise error or QuorumNotMet("hint", 0, 1)
+        self._ask_for_hints_later(self.acks, [owner])
+
+    def _ask_for_hints_later(self, names: Iterable[str], owners: list[str]) -> None:
+        """Have nodes that are out of reach now keep hints for the `owners`.
+
+        The request has no record. So it may come late, and a write that got nowhere stays undone.
+        """
+        view, clock = self._replication.view, self._replication.clock
+        for name in dict.fromkeys(names):
+            for owner in dict.fromkeys(owners):
+                if owner != name:
+                    merge = msgspec.structs.replace(self._merge, record=EMPTY, hint_for=owner)
+                    tell_until_heard(view.replica(name), merge, clock)
 
     def _answer_if_decided(self, *, is_late: bool = False) -> None:
         """Fire `answered` if the write has succeeded, can no longer succeed, or `is_late`."""

@@ -7,7 +7,8 @@ their last use ends.
 - A *reader* is a download, which may run through another node. It names the chunks that it still
   needs, and renews this from time to time.
 - An *upload* has written a chunk, or found it here. Its use ends when its own version is stored, or
-  when the upload is given up. Other files with the same chunk may come and go meanwhile.
+  when the upload is given up. Other files with the same chunk may come and go meanwhile. An upload
+  that falls silent is forgotten, because its node may have died.
 
 An upload's name begins with the id of its write, so that the stored version tells which uploads it
 ends. The rest of the name is different in each try of the request: one try may be given up while
@@ -27,8 +28,11 @@ KEPT_MAX = 8192
 """Most chunks without a record that are kept. Each has up to 1 MiB."""
 
 UPLOADED_MAX = 100_000
-"""Most uses by unfinished uploads that are remembered. Some uploads never end, because their node
-died. So the oldest uses are forgotten first."""
+"""Most uses by unfinished uploads that are remembered. The oldest are forgotten first."""
+
+SILENT_LOOKS = 4
+"""Calls of `ChunkUses.expire` in a row that an upload may be silent for. Calls are counted, and not
+seconds, so that a pause of this process ends no upload."""
 
 
 @attrs.frozen
@@ -63,6 +67,9 @@ class ChunkUses:
     _upload_uses: int = 0
     """Number of names in `_uploads`."""
 
+    _silent: dict[bytes, int] = attrs.field(factory=dict)
+    """For the uploads that keep a chunk, the number of looks since they were last heard of."""
+
     _kept: dict[bytes, None] = attrs.field(factory=dict)
     """Chunks that no record refers to, the oldest first."""
 
@@ -71,9 +78,14 @@ class ChunkUses:
         return len(self._kept)
 
     @property
-    def has_readers(self) -> bool:
-        """Return True if there are readers that may expire."""
-        return bool(self._readers)
+    def may_expire(self) -> bool:
+        """Return True if `expire` has something to look at."""
+        return bool(self._readers or self._kept)
+
+    @property
+    def keeps_for_uploads(self) -> bool:
+        """Return True if a chunk is kept for an upload."""
+        return any(digest in self._uploads for digest in self._kept)
 
     def is_used(self, digest: bytes) -> bool:
         """Return True if the chunk must not be freed."""
@@ -101,9 +113,19 @@ class ChunkUses:
         return self._unused(before.digests)
 
     def expire(self, now: float) -> list[bytes]:
-        """Forget readers that were not renewed in time. Return the chunks that may be freed now."""
+        """Forget late readers and silent uploads. Return the chunks that may be freed now."""
         late = [name for name, reader in self._readers.items() if reader.until <= now]
-        return [digest for name in late for digest in self.renew_reader(name, (), now)]
+        free = [digest for name in late for digest in self.renew_reader(name, (), now)]
+        uses = [(digest, name) for digest in self._kept for name in self._uploads.get(digest, ())]
+        self._silent = {name: self._silent.get(name, 0) + 1 for _, name in uses}
+        for digest, name in uses:
+            if self._silent[name] > SILENT_LOOKS:
+                free += self.end_upload([digest], name)
+        return free
+
+    def renew_upload(self, upload: bytes) -> None:
+        """Note that an upload goes on."""
+        self._silent.pop(upload, None)
 
     def add_upload(self, digest: bytes, upload: bytes = b"") -> list[bytes]:
         """Note that an upload relies on a chunk. Return the chunks that may be freed now.
@@ -111,6 +133,7 @@ class ChunkUses:
         Without a name, the chunk is a copy from another member. Any record with the chunk ends this
         use.
         """
+        self.renew_upload(upload)
         uploads = self._uploads.setdefault(digest, {})
         if upload not in uploads:
             uploads[upload] = None

@@ -1,7 +1,8 @@
 """Keeps chunks that a download still needs, although their file may have been replaced meanwhile.
 
 The node that serves the download tells every owner which chunks it still needs. It repeats that
-while the download lasts (`dynamo.coordinator.bodies.downloads`).
+while the download lasts (`dynamo.coordinator.bodies.downloads`). Downloads and uploads that fall
+silent keep nothing any more.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from dynamo.core.chunk_uses import ChunkUses
 from dynamo.storage.records.record_store import RecordStore
 from dynamo.wire.peer_messages import ChunksKeep, ChunksReply, PeerReply, PeerRequest
 
-LOOK_S = 30.0
-"""Seconds between two checks for downloads that have not been heard of for too long."""
+LOOK_S = 15.0
+"""Seconds between two checks for downloads and uploads that have not been heard of for too long."""
 
 SECONDS_MAX = 3600.0
 """The longest time for which one request can keep chunks."""
@@ -36,6 +37,9 @@ class ChunkKeeper:
     records: RecordStore
     clock: IReactorTime
     _timer: IDelayedCall | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self.records.on_chunks_kept = self._look_later
 
     def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the handler of each request that other nodes may send."""
@@ -57,9 +61,9 @@ class ChunkKeeper:
         return ChunksReply(tuple(missing))
 
     def _look_later(self) -> None:
-        if self._uses.has_readers and self._timer is None:
+        if self._uses.may_expire and self._timer is None:
             self._timer = self.clock.callLater(LOOK_S, self._look)
-        elif self._timer is not None and not self._uses.has_readers:
+        elif self._timer is not None and not self._uses.may_expire:
             self._timer.cancel()
             self._timer = None
 

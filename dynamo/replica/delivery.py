@@ -7,17 +7,34 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
 
 from dynamo.core.versions.record import Context
-from dynamo.errors import MissingChunks, PeerFault, StorageFault
+from dynamo.errors import MissingChunks, PeerFault, PeerUnreachable, StorageFault
 from dynamo.interfaces import ClusterView, Replica
 from dynamo.wire import peer_messages
 
 ASK_MAX = 1000
 """Chunks that one request asks about."""
 
+TELL_TRIES, TELL_AGAIN_S = 60, 5.0
+"""Tries to tell a node something that nobody waits for, and the seconds between them."""
+
 T = TypeVar("T")
 Fetch = Callable[[bytes], Awaitable[bytes]]
+
+
+def tell_until_heard(
+    target: Replica, op: peer_messages.PeerRequest, clock: IReactorTime, tries: int = TELL_TRIES
+) -> None:
+    """Send a request whose answer nobody needs. Repeat it while the target is out of reach."""
+
+    def try_again(failure: Failure) -> None:
+        if tries > 1 and failure.check(PeerUnreachable):
+            clock.callLater(TELL_AGAIN_S, tell_until_heard, target, op, clock, tries - 1)
+
+    target.call(op).addErrback(try_again)
 
 
 async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:

@@ -301,6 +301,7 @@ class LocalReplica:
 
         if not op.upload:
             return look()
+        self._records.uses.renew_upload(op.upload)
         for digest in op.digests:
             self._records.free(self._records.uses.add_upload(digest, op.upload))
         # This runs after chunks that are being freed now, so that all it finds here will stay.

@@ -172,7 +172,8 @@ class ChunksMissing(PeerRequest, frozen=True, array_like=True, tag=9):
 
     digests: tuple[bytes, ...]
     upload: bytes = b""
-    """Name of the upload for which the peer keeps the other chunks."""
+    """Name of the upload for which the peer keeps the other chunks. Without `digests`, the request
+    only says that this upload goes on."""
 
 
 class ChunksDiscard(PeerRequest, frozen=True, array_like=True, tag=10):

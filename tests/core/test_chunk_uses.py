@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.chunk_uses import ChunkUses
+from dynamo.core.chunk_uses import SILENT_LOOKS, ChunkUses
 
 DIGESTS = [b"a", b"b", b"c", b"d"]
 SOME = st.lists(st.sampled_from(DIGESTS), max_size=5)
@@ -57,7 +57,21 @@ def test_a_reader_that_is_not_renewed_expires() -> None:
     assert uses.keep([b"a"]) == []
     assert uses.expire(9.9) == []
     assert uses.expire(10.0) == [b"a"]
-    assert not uses.has_readers
+    assert not uses.may_expire
+
+
+def test_a_silent_upload_expires_and_one_that_goes_on_does_not() -> None:
+    uses = ChunkUses()
+    uses.add_upload(b"a", b"dead")
+    uses.add_upload(b"b", b"slow")
+    uses.keep([b"a", b"b"])
+    freed = []
+    for look in range(3 * SILENT_LOOKS):
+        freed.append(uses.expire(1000.0 * look))
+        uses.renew_upload(b"slow")
+    assert freed.pop(SILENT_LOOKS) == [b"a"]
+    assert not any(freed)
+    assert uses.is_used(b"b")
 
 
 def test_a_chunk_is_freed_when_its_reader_no_longer_needs_it() -> None:

@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.api.write_headers import check_digests
-from dynamo.coordinator.bodies.chunk_fan_out import FREE_AGAIN_S, LAG_MAX, WARM_CHUNKS, WINDOW
+from dynamo.coordinator.bodies.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
 from dynamo.coordinator.bodies.downloads import SILENT_S
 from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 from dynamo.coordinator.bodies.uploads import (
@@ -23,7 +23,7 @@ from dynamo.coordinator.bodies.uploads import (
 )
 from dynamo.coordinator.requests import RequestOptions, Upload
 from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge
-from dynamo.replica.delivery import deliver_record
+from dynamo.replica.delivery import TELL_AGAIN_S, deliver_record
 from dynamo.wire import peer_messages
 from dynamo.wire.peer_messages import ChunksDiscard
 from tests.support.cluster import Body, TestCluster, body_of
@@ -353,7 +353,7 @@ def test_a_replica_that_was_cut_off_when_an_upload_failed_frees_its_chunks_later
     cluster.pass_time(60)
     assert stored(cluster) == [0, 0, 1]
     cluster.heal()
-    cluster.pass_time(FREE_AGAIN_S + 1)
+    cluster.pass_time(TELL_AGAIN_S + 1)
     assert stored(cluster) == [0, 0, 0]
 
 
@@ -511,6 +511,32 @@ def test_two_equal_objects_share_their_chunks_until_both_are_deleted() -> None:
     cluster.delete("n1", "l")
     cluster.pass_time(1)
     assert stored(cluster) == [0]
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_an_upload_keeps_the_chunk_of_a_deleted_file_as_long_as_its_node_runs(dies: bool) -> None:
+    cluster, data = TestCluster(3), body_of(CHUNK_BYTES)
+    goes_on: Deferred[None] = Deferred()
+
+    class Slow(Body):
+        async def read(self, size: int) -> bytes:
+            if self._at == CHUNK_BYTES and not goes_on.called:
+                await goes_on
+            return await super().read(size)
+
+    cluster.put("n2", "equal", data)
+    uploading = cluster.begin(cluster.put_later("n1", "k", upload={"body": Slow(data + b"end")}))
+    cluster.pass_time(1)
+    cluster.delete("n2", "equal")
+    cluster.pass_time(1)
+    if dies:
+        cluster.restart("n1")
+    cluster.pass_time(200)
+    assert stored(cluster)[1:] == [0 if dies else 1] * 2
+    if not dies:
+        goes_on.callback(None)
+        cluster.wait(uploading)
+        assert cluster.stream("n3", "k") == data + b"end"
 
 
 def test_a_restart_deletes_the_chunks_of_an_unfinished_upload() -> None:

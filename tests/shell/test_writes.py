@@ -11,7 +11,8 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.errors import BadRequest, NotReady, QuorumNotMet, StorageFull
-from dynamo.wire.peer_messages import Reserve
+from dynamo.replica.delivery import TELL_AGAIN_S
+from dynamo.wire.peer_messages import Merge, Reserve
 from tests.support.cluster import TestCluster
 
 BIG = bytes(range(256)) * 8192
@@ -110,6 +111,29 @@ def test_another_node_keeps_the_hint_if_a_fallback_fails() -> None:
     cluster.heal(d)
     cluster.hand_off()
     assert cluster.nodes[c].owned("k") == cluster.nodes[b].owned("k")
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_a_write_that_nobody_acknowledged_reaches_all_owners_or_none(arrives: bool) -> None:
+    """Anti-entropy does not run. The links fail after an owner has given the dot."""
+    cluster = TestCluster(4)
+    a, b, c, entry = names_of(cluster)
+    writing = cluster.begin(cluster.put_later(entry, "k", options={"quorum": "strict"}))
+    cluster.schedule.run_while(
+        lambda: not any(isinstance(op, Merge) for _, _, op in cluster.sent),
+        cluster.schedule.now + 1,
+    )
+    cluster.link(entry, a).deaf = True
+    for name in (b, c) if arrives else (a, b, c):
+        cluster.link(entry, name).hang = True
+    with pytest.raises(QuorumNotMet):
+        cluster.wait(writing)
+    cluster.pass_time(60)
+    cluster.heal()
+    cluster.pass_time(TELL_AGAIN_S + 10)
+    cluster.hand_off()
+    assert [len(cluster.nodes[name].owned("k").versions) for name in (a, b, c)] == [arrives] * 3
+    assert cluster.hints() == {}
 
 
 def test_the_coordinator_keeps_the_hint_if_the_fallback_lacks_the_chunks() -> None:

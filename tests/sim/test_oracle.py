@@ -141,11 +141,10 @@ def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.M
 def test_a_merge_that_forgets_the_old_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The replica replaces its record with the one that it receives."""
 
-    def merge(
-        self: RecordStore, txn: Any, effects: Any, bucket: bytes, key: bytes, *new: Any
-    ) -> Any:
-        put_record(txn, effects, RECORDS, bucket, key, load_owned(txn, bucket, key), new[0])
-        return new[0]
+    def merge(self: RecordStore, merging: Any, txn: Any, effects: Any) -> Any:
+        bucket, key, new, _ = merging
+        put_record(txn, effects, RECORDS, bucket, key, load_owned(txn, bucket, key), new)
+        return new
 
     monkeypatch.setattr(RecordStore, "_merge", merge)
     assert run_is_broken(cut) >= {"I7"}

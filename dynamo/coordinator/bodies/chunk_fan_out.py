@@ -12,15 +12,14 @@ from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.python.failure import Failure
 
 from dynamo.asking.poll import Poll
 from dynamo.coordinator.bodies.memory_budget import MemoryLease
 from dynamo.core.quorum import JointQuorum, fault_clause
-from dynamo.errors import PeerUnreachable, QuorumNotMet, StorageFull
+from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.interfaces import Replica
-from dynamo.replica.delivery import ASK_MAX, Fetch, send_missing_chunks
-from dynamo.wire.peer_messages import ChunksDiscard
+from dynamo.replica.delivery import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
+from dynamo.wire.peer_messages import ChunksDiscard, ChunksMissing
 
 WINDOW = 3
 """Chunks that may be on their way to the targets while the next one is read from the client."""
@@ -35,8 +34,8 @@ LAG_MAX = 6
 STRAGGLE_S = 1.0
 """Seconds for which an upload waits for the other targets when enough of them have all chunks."""
 
-FREE_TRIES, FREE_AGAIN_S = 60, 5.0
-"""Tries to tell a node that an upload has ended, and the seconds between them."""
+RENEW_S = 15.0
+"""Seconds after which the targets hear again that an upload goes on, however slow its client is."""
 
 
 class _Piece(NamedTuple):
@@ -50,7 +49,9 @@ class ChunkFanOut(Poll[_Piece, None]):
     """The chunks of an upload on their way to `targets`, of which `needed` must get them all.
 
     The targets keep the chunks until the upload with the name `upload` ends
-    (`dynamo.core.chunk_uses`). The methods raise `QuorumNotMet` and `StorageFull`.
+    (`dynamo.core.chunk_uses`). Call `complete` or `discard` in the end.
+
+    The methods raise `QuorumNotMet` and `StorageFull`.
     """
 
     def __init__(
@@ -70,6 +71,7 @@ class ChunkFanOut(Poll[_Piece, None]):
         self._unwanted: tuple[bytes, ...] = ()
         self._record_s: float | None = None
         """The time that the record may take to its replicas. None until all chunks were sent."""
+        self._renewal = clock.callLater(RENEW_S, self._renew)
 
     def send(self, digest: bytes, data: bytes, room: MemoryLease) -> None:
         """Send a chunk to every target that keeps up. Free its memory when all have answered."""
@@ -116,10 +118,12 @@ class ChunkFanOut(Poll[_Piece, None]):
         await self._catch_up(0, timeout)
         await self.wait(min(timeout, STRAGGLE_S), lambda: self._within(0) == {*self._keeping_up})
         self._record_s = timeout
+        self._end_renewals()
 
     def discard(self, digests: Sequence[bytes]) -> None:
         """Delete the chunks of a failed upload on each target, once no more are on their way."""
         self._unwanted = tuple(digests)
+        self._end_renewals()
         for name, replica in self._replicas.items():
             if not self._behind[name]:
                 free_chunks(replica, self._unwanted, self.upload, self.clock)
@@ -138,6 +142,15 @@ class ChunkFanOut(Poll[_Piece, None]):
         self.errors[name] = error
         self._drop(name.target, str(error))
         self._arrived(name)
+
+    def _renew(self) -> None:
+        self._renewal = self.clock.callLater(RENEW_S, self._renew)
+        for name in self._keeping_up:
+            tell_until_heard(self._replicas[name], ChunksMissing((), self.upload), self.clock, 1)
+
+    def _end_renewals(self) -> None:
+        if self._renewal.active():
+            self._renewal.cancel()
 
     def _send_to_all(
         self,
@@ -197,19 +210,10 @@ class ChunkFanOut(Poll[_Piece, None]):
 
 
 def free_chunks(
-    replica: Replica,
-    digests: Sequence[bytes],
-    upload: bytes,
-    clock: IReactorTime,
-    tries: int = FREE_TRIES,
+    replica: Replica, digests: Sequence[bytes], upload: bytes, clock: IReactorTime
 ) -> None:
     """Tell a node that an upload needs these chunks no more.
 
     A node that never hears it frees them after its next start, or after a day.
     """
-
-    def try_again(failure: Failure) -> None:
-        if tries > 1 and failure.check(PeerUnreachable):
-            clock.callLater(FREE_AGAIN_S, free_chunks, replica, digests, upload, clock, tries - 1)
-
-    replica.call(ChunksDiscard(tuple(digests), upload)).addErrback(try_again)
+    tell_until_heard(replica, ChunksDiscard(tuple(digests), upload), clock)

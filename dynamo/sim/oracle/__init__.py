@@ -304,7 +304,14 @@ class Oracle:
             return False
         if self.rings.why_not_steady() or set(self.world.running()) != set(self.world.present()):
             return False
-        return not self._unequal_now()
+        return not self._unequal_now() and not self._keeps_for_dead_uploads()
+
+    def _keeps_for_dead_uploads(self) -> bool:
+        """Return True if a node has yet to notice that an upload has ended with its process."""
+        hosts = self.world.hosts.values()
+        return any(host.starts > (host.node is not None) for host in hosts) and any(
+            host.node.records.uses.keeps_for_uploads for host in hosts if host.node is not None
+        )
 
     def _unequal_now(self) -> list[bytes]:
         """Return the rows whose owners differ. Only rows that changed or differed since the last

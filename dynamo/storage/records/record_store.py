@@ -102,6 +102,9 @@ class RecordStore(RecordReader):
     uses: ChunkUses = attrs.field(factory=ChunkUses)
     """Chunks that uploads and downloads still need, although no record may refer to them."""
 
+    on_chunks_kept: Callable[[], None] = lambda: None
+    """Called when chunks may have been kept for one of the `uses`."""
+
     expects_files: Callable[[bytes], bool] = lambda bucket_id: False
     """Returns True if this node may still store files of this bucket under the id of an earlier,
     deleted bucket with the same name."""
@@ -301,6 +304,7 @@ class RecordStore(RecordReader):
             commit = partial(self.engine.commit, [frees_space(job)])
             outcomes = await self._turns.run(self.run_between_commits, commit)
             self.free(self.uses.keep(sole_outcome(outcomes)))
+            self.on_chunks_kept()
 
     def free(self, digests: Sequence[bytes]) -> None:
         """Delete chunks that may be unused now, without waiting for it. A failure is logged."""
