@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import mimetypes
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Literal
 
 from dynamo.api.multipart_form import (
@@ -199,9 +199,23 @@ class FormsApi:
             _bucket_and_key(await read_fields(request))
             raise _missing("file")
         request.foreground = True
-        upload, written = None, None
-        fields: dict[str, bytes] = {}
         form = Form(request.body, boundary, signed_in=request.head.fields)
+        with ExitStack() as scope:
+            written = await self._write_form(request, form, expect, scope)
+        clocks = _vector_clocks(written.clocks)
+        content = {
+            "status": "Success",
+            "node": host_of(written.coordinator),
+            "vector_clocks": clocks,
+        }
+        return json_answer(content)
+
+    async def _write_form(
+        self, request: Request, form: Form, expect: Literal["absent", "present"], scope: ExitStack
+    ) -> WriteResult:
+        """Read a form and store its file. One that comes before its name is staged in `scope`."""
+        upload = None
+        fields: dict[str, bytes] = {}
         async for part in form.parts():
             if part.filename is None or part.name != "file":
                 await _add_plain_field(fields, part)
@@ -216,23 +230,14 @@ class FormsApi:
             elif _can_write(fields, expect):
                 last = _UntilFormEnds(part, lambda: _read_rest(form, fields))
                 upload = _upload(request, part, last)
-                written = await self._put(request, fields, expect, upload)
-                break
+                return await self._put(request, fields, expect, upload)
             else:
                 await self._require_sender(request, fields)
-                upload = await self._coordinator.stage(upload)
-        if written is None:
-            _bucket_and_key(fields)
-            if upload is None:
-                raise _missing("file")
-            written = await self._put(request, fields, expect, upload)
-        clocks = _vector_clocks(written.clocks)
-        content = {
-            "status": "Success",
-            "node": host_of(written.coordinator),
-            "vector_clocks": clocks,
-        }
-        return json_answer(content)
+                upload = await self._coordinator.stage(upload, scope)
+        _bucket_and_key(fields)
+        if upload is None:
+            raise _missing("file")
+        return await self._put(request, fields, expect, upload)
 
     async def _put(
         self,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.asking.poll import Inquiry
 from dynamo.asking.timeout_queue import TimeoutQueue
-from dynamo.coordinator.reads import LOOK_S, ReadCoordinator
+from dynamo.coordinator.reads import LOOK_S, ReadCoordinator, ReplicaAnswers
 from dynamo.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.coordinator.requests import WriteOrder, WriteResult
 from dynamo.core.quorum import majority
@@ -34,29 +34,28 @@ class ClientRetries:
     reader: ReadCoordinator
     lateness: TimeoutQueue
 
+    async def look(self, order: WriteOrder, preference: PreferenceList) -> ReplicaAnswers:
+        """Return what most replicas hold of the key, or as many as answer in time."""
+        terms, most = order.terms, majority(len(preference.owners))
+        asked = attrs.evolve(terms, r=most, timeout=min(terms.timeout, LOOK_S))
+        return await self.reader.read_versions(order.bucket_id, order.key, asked)
+
     async def earlier_answer(
-        self, order: WriteOrder, preference: PreferenceList, since: int
-    ) -> WriteResult | None:
-        """Return the answer that an earlier try of the write earned, None if no earlier try was
-        stored.
+        self, order: WriteOrder, preference: PreferenceList, since: int, answers: ReplicaAnswers
+    ) -> WriteResult:
+        """Return the answer that an earlier try of the write earned. The `answers` know of it.
 
         The record is sent to all replicas again, because the earlier try may have reached too few.
         `since` is described at `ReplicaFanOut`. Raises `Replaced` if a newer write has replaced the
         result, and `QuorumNotMet` if the nodes that know it no longer answer.
         """
-        terms = order.terms
-        most = majority(len(preference.owners))
-        asked = attrs.evolve(terms, r=most, timeout=min(terms.timeout, LOOK_S))
-        answers = await self.reader.read_versions(order.bucket_id, order.key, asked)
-        if not answers.record.has_write(order.write):
-            return None
         _require_newest(order, answers.record)
         knowing = [name for name, held in answers.records.items() if held.has_write(order.write)]
         record = await self._fetch(order, knowing)
         _require_newest(order, record)
         version = record.version_of(order.write)
         place = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, place, terms, preference, since)
+        spread = ReplicaFanOut(self.replication, place, order.terms, preference, since)
         spread.start(record)
         await spread.answered
         node = node_of(version.actor) if version else self.replication.view.name

@@ -8,6 +8,7 @@ the part that does the work: `WriteCoordinator`, `ReadCoordinator`, `FileContent
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack
 from typing import Literal
 
 import attrs
@@ -380,14 +381,14 @@ class Coordinator:
         if excess > sum(version.size for version in replaced):
             raise BucketFull(bucket.name, bucket.properties.max_bytes or 0)
 
-    async def stage(self, upload: Upload) -> Upload:
+    async def stage(self, upload: Upload, scope: ExitStack) -> Upload:
         """Receive a whole body before its bucket and key are known, and return an upload for `put`.
 
         A form may send the file before the fields that name it. Large bodies wait on this node's
-        disk.
+        disk, until the end of `scope`.
         """
         self._require_joined()
-        return replace(upload, body=await self.bodies.stage(upload))
+        return replace(upload, body=await self.bodies.stage(upload, scope))
 
     async def delete(
         self,

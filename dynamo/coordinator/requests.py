@@ -370,6 +370,8 @@ class WriteOrder(msgspec.Struct, frozen=True):
     effect."""
     after: int = 0
     """A stamp that the new version's stamp must exceed."""
+    spares_after: int | None = None
+    """A stamp. If it is given, the write fails rather than replace a version with a higher one."""
 
     @property
     def write(self) -> bytes:

@@ -33,7 +33,7 @@ from dynamo.coordinator.first_release import (
     require_later_release,
 )
 from dynamo.coordinator.preference_cache import PreferenceCache
-from dynamo.coordinator.reads import ReadCoordinator
+from dynamo.coordinator.reads import ReadCoordinator, ReplicaAnswers
 from dynamo.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.coordinator.requests import (
     Attempt,
@@ -43,6 +43,7 @@ from dynamo.coordinator.requests import (
     require_reachable,
 )
 from dynamo.coordinator.stamp_inquiries import StampInquiries, find_audience
+from dynamo.core.quorum import majority
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions import isolated_writes
 from dynamo.core.versions.hybrid_clock import HybridClock
@@ -134,19 +135,24 @@ class WriteCoordinator:
             elif order.draft is None and self.is_listened(order.bucket_id):
                 order = self._with_time(order)  # The tombstone has to stay for the readers.
             if order.attempt is not None and not order.attempt.first:
-                answer = await self.retries.earlier_answer(order, preference, since)
-                if answer is not None:
-                    return answer
+                began, stamp = self.clock.seconds(), self.hybrid.tick(self.wall_ms())
+                found = await self.retries.look(order, preference)
+                if found.record.has_write(order.write):
+                    return await self.retries.earlier_answer(order, preference, since, found)
+                if self.clock.seconds() - began > RETRIED_S:
+                    order = _after_slow_look(order, preference, found, stamp)
+                    # A version may only seem newer, by a wrong clock. The next try replaces it.
+                    self.hybrid.observe(self.wall_ms(), _highest_stamp(found.record))
             stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
             names = self._nodes_for_dot(order, preference)
             if names and names[0] == replication.view.name:
                 return await self._store(order, preference, stamp, since, names[1:])
             return await self._publish(order, preference, stamp, since, names)
         except OtherTryStored:
-            answer = await self.retries.earlier_answer(order, preference, since)
-            if answer is None:
+            found = await self.retries.look(order, preference)
+            if not found.record.has_write(order.write):
                 raise NotReady("Another try of this request is being stored. Try again.") from None
-            return answer
+            return await self.retries.earlier_answer(order, preference, since, found)
         finally:
             replication.grace.leave(since)
 
@@ -202,10 +208,14 @@ class WriteCoordinator:
             # A write without a context replaces all versions, also those that this node has missed.
             if lacked and (context is None or terms.keeps_latest):
                 known = await self._known_with_others(order, lacked)
-                stamp = max([stamp, *(version.stamp + 1 for version in known.versions)])
+                _require_not_overtaken(order, _highest_stamp(known))
+                stamp = max(stamp, _highest_stamp(known) + 1)
                 context = known.context if context is None else context
             if terms.keeps_latest:
                 stamp = await self._raise_stamp(order, preference, stamp, me)
+            if order.spares_after is not None:
+                held = replication.records.read(*place, whole=False)
+                _require_not_overtaken(order, _highest_stamp(held))
             require_client(order.left)
             stored = replication.records.store_client_write(
                 *place,
@@ -266,6 +276,7 @@ class WriteCoordinator:
             # The reply lacks all versions, also those that are newer than the other try. To publish
             # it would delete them.
             raise OtherTryStored
+        _require_not_overtaken(order, reserved.stamp)
         stamp = max(stamp, reserved.stamp + 1)
         if order.terms.keeps_latest:
             stamp = await self._raise_stamp(order, preference, stamp, node)
@@ -412,7 +423,35 @@ class WriteCoordinator:
         known = await self._read_from_others(*place, preference.names, True, wanted=order.context)
         if order.attempt is not None and known.has_write(order.write):
             raise OtherTryStored
-        return max((version.stamp for version in known.versions), default=0)
+        return _highest_stamp(known)
+
+
+def _highest_stamp(record: Record) -> int:
+    return max((version.stamp for version in record.versions), default=0)
+
+
+def _after_slow_look(
+    order: WriteOrder, preference: PreferenceList, found: ReplicaAnswers, stamp: int
+) -> WriteOrder:
+    """Return the order for a try that began at `stamp`, and has long waited for the owners.
+
+    Its client may have gone on through another node meanwhile, and then written the file again. If
+    most owners are silent, this node cannot know. So the try must spare what is newer than itself.
+    """
+    answered = sum(owner in found.records for owner in preference.owners)
+    is_blind = order.context is None or order.terms.keeps_latest
+    if not is_blind or answered >= majority(len(preference.owners)):
+        return order
+    return replace(order, spares_after=stamp)
+
+
+def _require_not_overtaken(order: WriteOrder, highest: int) -> None:
+    """Raise `NotReady` if the write has to spare a version with the stamp `highest`."""
+    if order.spares_after is not None and highest > order.spares_after:
+        raise NotReady(
+            "The file was written again while this request waited for its owners, so the request "
+            "changed nothing. Try again."
+        )
 
 
 def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str) -> WriteResult:

@@ -236,6 +236,31 @@ def test_a_node_that_missed_the_first_try_completes_it(conflicts: str) -> None:
 
 
 @MODES
+@pytest.mark.parametrize("at", [0, 3], ids=["owner", "fallback"])
+@pytest.mark.parametrize("overtaken", [False, True])
+def test_a_try_that_waited_for_silent_owners_spares_a_newer_write(
+    overtaken: bool, at: int, conflicts: str
+) -> None:
+    """Its client has meanwhile got an answer from another node, which this one cannot know."""
+    cluster = TestCluster(4, conflicts=conflicts)
+    name = cluster.ranking("k")[at]
+    cluster.told(name, cluster.ranking("k")[1], "dead")
+    for link in cluster.around(name):
+        link.hang = True
+    late = cluster.begin(cluster.put_later(name, "k", b"old", attempt=FIRST, options={"w": 1}))
+    cluster.pass_time(0.1)
+    if overtaken:
+        cluster.put(name, "k", b"new", context={}, options={"w": 1})
+        with pytest.raises(NotReady, match="written again"):
+            cluster.wait(late)
+    else:
+        cluster.wait(late)
+    cluster.pass_time(15)
+    cluster.heal()
+    assert live(cluster) == [[b"new" if overtaken else b"old"]] * 3
+
+
+@MODES
 @pytest.mark.parametrize("newer", [REPLACED_MAX, REPLACED_MAX + 8])
 def test_a_try_that_the_record_may_have_forgotten_changes_nothing(
     newer: int, conflicts: str

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
-from dynamo.coordinator.bodies.uploads import CHUNK_BYTES, STAGED_S
+from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.coordinator.requests import (
     Defaults,
     QuorumOptions,
@@ -44,7 +45,7 @@ def test_a_node_that_has_not_joined_refuses_every_operation() -> None:
         coordinator.find_bucket("b"),
         coordinator.list_buckets(),
         coordinator.put("b", "k", upload, options=ANY),
-        coordinator.stage(upload),
+        coordinator.stage(upload, ExitStack()),
         coordinator.delete("b", "k", options=ANY),
         coordinator.get("b", "k", options=ANY),
         coordinator.inspect("b", "k"),
@@ -127,7 +128,7 @@ def test_a_staged_body_is_stored_like_any_other() -> None:
     for at in cluster.names:
         key = f"of {at}"
         put_staged(cluster, at, key, BIG)
-        cluster.pass_time(STAGED_S + 5)
+        cluster.pass_time(5)
         assert cluster.stream("n1", key) == BIG
         cluster.delete("n1", key)
         cluster.pass_time(1)
@@ -137,8 +138,9 @@ def test_a_staged_body_is_stored_like_any_other() -> None:
 def put_staged(cluster: TestCluster, at: str, key: str, body: bytes, **more: Any) -> Any:
     async def both() -> Any:
         coordinator = cluster.nodes[at].coordinator
-        staged = await coordinator.stage(Upload(body=Body(body), content_type="a/b"))
-        return await coordinator.put("b", key, staged, options=ANY, **more)
+        with ExitStack() as scope:
+            staged = await coordinator.stage(Upload(body=Body(body), content_type="a/b"), scope)
+            return await coordinator.put("b", key, staged, options=ANY, **more)
 
     return cluster.run(both())
 
@@ -164,9 +166,11 @@ def test_the_chunks_of_an_unused_staged_body_are_freed() -> None:
     cluster = TestCluster(3)
     with pytest.raises(NoSuchFile):
         put_staged(cluster, "n1", "k", BIG, expect="present")
-    cluster.run(cluster.nodes["n2"].coordinator.stage(Upload(body=Body(BIG))))
-    assert stored(cluster) == [4, 4, 0]
-    cluster.pass_time(STAGED_S + 1)
+    with ExitStack() as scope:
+        cluster.run(cluster.nodes["n2"].coordinator.stage(Upload(body=Body(BIG)), scope))
+        cluster.pass_time(1)
+        assert stored(cluster) == [0, 4, 0]
+    cluster.pass_time(1)
     assert stored(cluster) == [0, 0, 0]
     for node in cluster.nodes.values():
         node.engine.bytes_max = 0

@@ -175,7 +175,7 @@ class FakeCoordinator(Coordinator):
                 raise Replaced
         return self._write(found, key, draft, context)
 
-    async def stage(self, upload: Upload) -> Upload:
+    async def stage(self, upload: Upload, scope: object) -> Upload:
         await self._enter("stage", None)
         data = await self._read(upload)
         return Upload(

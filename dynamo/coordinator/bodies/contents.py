@@ -95,19 +95,14 @@ class FileContents:
         write: bytes,
     ) -> ReceivedBody:
         """Send the chunks of a staged body on. If the bucket encrypts files, read it again."""
-        if staged.expiry.active():
-            staged.expiry.cancel()  # It would delete the chunks while they are sent.
         draft = staged.received.draft
-        try:
-            if default_key(bucket) is None:
-                return await self.bodies.send_staged(draft, targets(), write)
-            pieces = self.bodies.send(draft, 0, draft.size, [self.view.replica(self.view.name)])
-            again = replace(upload, body=StreamedBody(pieces, draft.size))
-            return await self.bodies.receive(
-                await self.encryption.protect(again, bucket), targets, write
-            )
-        finally:
-            self.bodies.discard(staged.received)
+        if default_key(bucket) is None:
+            return await self.bodies.send_staged(draft, targets(), write)
+        pieces = self.bodies.send(draft, 0, draft.size, [self.view.replica(self.view.name)])
+        again = replace(upload, body=StreamedBody(pieces, draft.size))
+        return await self.bodies.receive(
+            await self.encryption.protect(again, bucket), targets, write
+        )
 
     def stream(
         self,

@@ -13,6 +13,7 @@ All chunks in memory share one `MemoryBudget`.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import ExitStack
 from random import Random
 from typing import Any, NamedTuple
 
@@ -20,7 +21,7 @@ import attrs
 import msgspec
 from blake3 import blake3
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.coordinator.bodies.chunk_fan_out import ChunkFanOut, free_chunks
@@ -49,8 +50,6 @@ CHUNK_BYTES = 1024 * 1024
 """Bytes of a chunk. The last chunk of a file may be shorter."""
 FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
 """Bytes of the largest file, also if it is uploaded in parts."""
-STAGED_S = 60.0
-"""Seconds after which a staged body is deleted if it was not stored."""
 
 TRY_BYTES = 4
 """Length of the random end of an upload's name."""
@@ -77,8 +76,6 @@ class StagedBody:
     """A body that arrived before its key was known, in place of a `ByteSource`."""
 
     received: ReceivedBody
-    expiry: IDelayedCall
-    """The timer that deletes the body if it is not stored in time."""
 
     @property
     def length(self) -> int | None:
@@ -227,19 +224,17 @@ class BodyTransfer:
         )
         return ChunkFanOut(name, list(replicas), targets.needed, self.clock)
 
-    async def stage(self, upload: Upload) -> StagedBody:
-        """Store a body on this node alone, for at most `STAGED_S` seconds."""
+    async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
+        """Store a body on this node alone, until the end of `scope`."""
         here = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
         received = await self.receive(upload, lambda: here, self.write_id(None))
-        return StagedBody(received, self.clock.callLater(STAGED_S, self.discard, received))
+        scope.callback(self.discard, received)
+        return StagedBody(received)
 
     async def send_staged(
         self, draft: Version, targets: ChunkTargets, write: bytes
     ) -> ReceivedBody:
-        """Send the chunks of a staged body to `targets`, for the write with the id `write`.
-
-        The caller discards the staged one.
-        """
+        """Send the chunks of a staged body to `targets`, for the write with the id `write`."""
         me, (names, needed) = self.view.name, targets
         here, is_target = self.view.replica(me), me in names
         others = [name for name in names if name != me]
