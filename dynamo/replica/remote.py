@@ -9,6 +9,7 @@ a write that has to reach the disk. Chunks are not queued. Each of them is a req
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from urllib.parse import quote
 
 from twisted.internet.defer import Deferred
@@ -198,12 +199,9 @@ class RemoteReplica:
         if self._protocol is not None and self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = peer_messages.encode(ops, self._origin())
-        try:
-            code, data = await self._link.ask("POST", "/peer/ops", body)
-        except PeerUnreachable as fault:
-            if any(type(op) is first_release.Coordinate for op in ops):
-                raise  # The peer would make a second version.
-            code, data = await self._ask_again(fault, "POST", "/peer/ops", body)
+        # Such operations have a queue of their own. To repeat one would make a second version.
+        ask = self._link.ask if type(ops[0]) is first_release.Coordinate else self._ask
+        code, data = await ask("POST", "/peer/ops", body)
         if code in REFUSALS and len(ops) > 1:
             half = len(ops) // 2
             return [*await self._send_batch(ops[:half]), *await self._send_batch(ops[half:])]
@@ -218,24 +216,18 @@ class RemoteReplica:
         return replies
 
     async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
-        try:
-            return await self._link.ask(method, path, body)
-        except PeerUnreachable as fault:
-            return await self._ask_again(fault, method, path, body)
-
-    async def _ask_again(
-        self, fault: PeerUnreachable, method: str, path: str, body: bytes
-    ) -> tuple[int, bytes]:
-        """Send a request once more if its connection was reset. Otherwise raise its `fault`.
+        """Send a request, and once more if its connection was reset.
 
         After a power cut of the peer, an idle connection is dead, and only a request shows that.
         """
-        if not isinstance(fault.__cause__, ConnectionLost):
-            raise fault
         try:
             return await self._link.ask(method, path, body)
-        except PeerUnreachable:
-            raise fault from None  # It says that the peer may have got the first request.
+        except PeerUnreachable as fault:
+            if not isinstance(fault.__cause__, ConnectionLost):
+                raise
+            with suppress(PeerUnreachable):
+                return await self._link.ask(method, path, body)
+            raise  # The first fault says that the peer may have got the request.
 
     async def _read_chunk(self, digest: bytes) -> bytes:
         code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}")
