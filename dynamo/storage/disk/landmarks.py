@@ -50,8 +50,7 @@ class Folders:
     """
 
     def __init__(self, root: str, names: tuple[str, ...]) -> None:
-        self._root = root
-        self._paths = [root, *(os.path.join(root, name) for name in names)]
+        self._root, self._names = root, names
         self._making = threading.Lock()
         self.restored = 0
         """The number of times that folders were missing."""
@@ -79,7 +78,7 @@ class Folders:
         """Make the missing folders again, durably."""
         self.check()
         with self._making:
-            if not all(map(os.path.isdir, self._paths)):
+            if not self._are_all_there():
                 self.restored += 1
                 self._make()
 
@@ -89,8 +88,15 @@ class Folders:
             with self._making:
                 pass
 
+    def _are_all_there(self) -> bool:
+        try:
+            with os.scandir(self._root) as entries:  # One call costs less than one for each name.
+                return {entry.name for entry in entries if entry.is_dir()}.issuperset(self._names)
+        except OSError:
+            return False
+
     def _make(self) -> None:
-        for path in self._paths:
-            os.makedirs(path, exist_ok=True)
+        for name in ("", *self._names):
+            os.makedirs(os.path.join(self._root, name), exist_ok=True)
         sync_directory(self._root)
         sync_directory(os.path.dirname(self._root))
