@@ -1,10 +1,10 @@
-"""The number of cores that this process may use, for `node.processes: auto`."""
+"""The cores that this process may use: their number for `node.processes: auto`, and its own one."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
@@ -19,6 +19,15 @@ def count_cores(root: Path = Path("/")) -> int:
         return 1
     cores = min([len(os.sched_getaffinity(0)), *_quotas(root)])
     return max(1, int(cores + 0.499))
+
+
+def find_own_core(allowed: Set[int], processes: int, index: int) -> int | None:
+    """Return the core that the process with this `index` should stay on, or None for any.
+
+    The threads of a process take turns, because Python runs one at a time. On one core they share
+    its caches, and do not interrupt another process. With cores to spare, Linux chooses better.
+    """
+    return sorted(allowed)[index] if index < processes == len(allowed) else None
 
 
 def _quotas(root: Path) -> Iterator[float]:

@@ -17,6 +17,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
+from dynamo.config.cores import find_own_core
 from dynamo.config.members import member_config
 from dynamo.core.problems.snapshot import Problem
 from dynamo.core.ring.hosts import host_of, index_of
@@ -54,6 +55,10 @@ def run() -> None:
     while not orders:
         orders += decoder.feed(os.read(messages.ORDERS, 65536) or sys.exit(1))
     start, *early = orders
+    core = find_own_core(os.sched_getaffinity(0), start.host.config.node.processes, start.index)
+    if core is not None:
+        with suppress(OSError):  # A sandbox may forbid it, which only costs speed.
+            os.sched_setaffinity(0, {core})
     out = logging.LogPipe(messages.LOG, is_private=start.is_log_private)
     observer = logging.observer(out, "json", start.host.config.log.level)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)

@@ -124,6 +124,9 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         page = (await cluster.ask("n1", "GET", "/metrics")).body.decode()
         assert re.findall(r'^dynamo_objects{process="(.)"} [1-9]', page, re.M) == ["1", "2"]
         assert load.faults == []
+        cores = sorted(os.sched_getaffinity(0))
+        own = [sorted(os.sched_getaffinity(children(host)[number])) for number in (1, 2)]
+        assert own == ([cores[:1], cores[1:]] if len(cores) == 2 else [cores, cores])
         # The owners have served all reads themselves.
         assert 'operation="read"' not in page
         load.sound.clear()

@@ -214,3 +214,9 @@ def test_a_sleeping_member_tells_a_pause_from_a_long_wait(
     os.close(heartbeat.handle)
     assert (detector.since_pause() == 0) is bool(cause)
     assert (reactor.seconds() - detector.oldest_arrival() > 5) is bool(cause)
+
+
+def test_processes_stay_on_a_core_only_if_there_is_one_for_each() -> None:
+    """A process above the count only hands over its data."""
+    assert [cores.find_own_core({9, 4, 6}, 3, index) for index in range(4)] == [4, 6, 9, None]
+    assert {cores.find_own_core({9, 4, 6}, count, 0) for count in (1, 2, 4)} == {None}
