@@ -18,7 +18,7 @@ layout alone, on which the members agree (`dynamo.cluster.layout.service`). Thes
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Any
 
@@ -304,7 +304,7 @@ class Membership:
             left = REFRESH_S - min(self._clock.seconds() - began, self._pauses.since_pause())
             if left < SOON_S:
                 return
-            await self._ask(self.peers.unmet, left)
+            await self._ask(sorted(self.peers.unmet), left)
 
     def report_request(self, name: str, ok: bool) -> None:
         known = self.peers.by_name.get(name)
@@ -347,9 +347,9 @@ class Membership:
         return [mine, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
 
     async def refresh(self) -> None:
-        await self._ask(self.peers.by_name, REFRESH_S)
+        await self._ask(list(self.peers.by_name), REFRESH_S)
 
-    async def _ask(self, names: Iterable[str], seconds: float) -> None:
+    async def _ask(self, names: Sequence[str], seconds: float) -> None:
         """Ask these members for their state if they are up, and wait so long for the answers."""
         known = [self.peers.by_name[name] for name in names]
         asked = [self.peers.handshake(peer) for peer in known if peer.standing.is_asked]
