@@ -24,11 +24,13 @@ from dynamo.core.swim.settings import LAN
 from tests.support.swim_machine import CLUSTER, Bed, events, origin, record, sent, told
 
 
-def newcomer(*, incarnation: int = 0, seeds: tuple[str, ...] = ("s:1",), **more: Any) -> Bed:
+def newcomer(
+    *, name: str = "me", incarnation: int = 0, seeds: tuple[str, ...] = ("s:1",), **more: Any
+) -> Bed:
     """Return a machine that is trying to join a cluster."""
     bed = Bed.__new__(Bed)
     bed.settings, bed.now, bed.silent = LAN, 100.0, set()
-    me = record("me", incarnation)
+    me = record(name, incarnation)
     bed.swim = SwimMachine(LAN, me, CLUSTER, random.Random(1), **more)
     bed.effects = bed.swim.join(bed.now, seeds)
     return bed
@@ -75,6 +77,20 @@ def test_a_node_joins_through_its_seed() -> None:
     assert events(effects) == [("joined", "herald"), ("joined", "b")]
     assert asked(effects) == ["s:1"]
     assert record("me") in told(bed.run(0))
+
+
+@pytest.mark.parametrize("layout", [0, 3])
+@pytest.mark.parametrize(("name", "peer"), [("me", "me/2"), ("me/2", "me")])
+def test_the_processes_of_an_empty_host_do_not_take_each_other_for_the_cluster(
+    name: str, peer: str, layout: int
+) -> None:
+    """A probe from the cluster has told each of them that it replaces a dead member."""
+    bed = newcomer(name=name)
+    dead = Update(record(name, 5, Liveness.DEAD, identity=1), "b")
+    bed.swim.receive(bed.now, "b:7000", GossipMessage(origin(record("b")), (dead,)))
+    assert bed.swim.me.incarnation > 5
+    bed.exchange(record(peer, 9, layout=layout), by=peer, asked=f"{peer}:7000")
+    assert bed.swim.joined == bool(layout)
 
 
 def test_seeds_are_asked_until_one_answers() -> None:

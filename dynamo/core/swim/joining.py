@@ -81,6 +81,8 @@ class Joiner:
         address."""
         self._stranger_at = float("-inf")
         """Time at which this node last asked an unknown sender for a full exchange."""
+        self._is_new = not local.claimed
+        """True if this node has started with an empty disk."""
         self.joined = False
         """True if this node belongs to a cluster, even if only to one that it founded itself."""
 
@@ -161,6 +163,8 @@ class Joiner:
             return
         if _is_uninvited(local.origin, remote.members) or _is_uninvited(remote.origin, [local.me]):
             return
+        if self._is_as_new(remote):
+            return
         # Without a secret, the peer's word about the holder of the name may not count yet.
         named = any(m.name == local.me.name and m.is_running for m in remote.members)
         self._claims.contested = self._claims.contested and named
@@ -222,6 +226,17 @@ class Joiner:
         if self._local.now - self._stranger_at >= self._local.settings.seed_interval:
             self._stranger_at = self._local.now
             self._local.effects.append(ExchangeState(sender, origin.name))
+
+    def _is_as_new(self, remote: State) -> bool:
+        """Return True if a peer is on this empty host, and has not found the cluster either.
+
+        Both may have claimed their names already, because a datagram told of their predecessors.
+        """
+        me, peer = self._local.me.name, remote.origin.name
+        if self.joined or not self._is_new or host_of(peer) != host_of(me):
+            return False
+        has_layout = any(member.name == peer and member.layout for member in remote.members)
+        return not has_layout and (is_first(me) or not _is_invited(me, remote.members))
 
     def _ask(self, entry: Entry) -> None:
         self._local.effects.append(ExchangeState(entry.member.address, entry.member.name))
@@ -313,7 +328,9 @@ class Joiner:
 
 def _is_uninvited(node: MemberId, records: Iterable[MemberRecord]) -> bool:
     """Return True if a node is a new process of a host, whose first member does not invite it."""
-    if node.incarnation or is_first(node.name):
-        return False
-    host, index = host_of(node.name), index_of(node.name)
-    return not any(record.name == host and index < record.invited for record in records)
+    return not (node.incarnation or is_first(node.name) or _is_invited(node.name, records))
+
+
+def _is_invited(name: str, records: Iterable[MemberRecord]) -> bool:
+    host, index = host_of(name), index_of(name)
+    return any(record.name == host and index < record.invited for record in records)
