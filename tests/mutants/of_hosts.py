@@ -68,9 +68,10 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.core.swim.joining:_is_uninvited",
-                "if node.incarnation or is_first(node.name):",
-                "if True:",
+                "node.incarnation or is_first(node.name)",
+                "True",
             ),
+            Edit("dynamo.core.swim.joining:Joiner._is_as_new", "if self.joined or", "if True or"),
         ),
     ),
 )
