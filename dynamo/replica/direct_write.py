@@ -9,6 +9,12 @@ from __future__ import annotations
 from twisted.internet.tcp import Connection
 
 
+def is_drained(connection: Connection) -> bool:
+    """Return True if the connection is open, and Twisted has no bytes in its queue."""
+    is_open = connection.connected and not connection.disconnecting
+    return bool(is_open) and not (connection._tempDataLen or connection.dataBuffer)
+
+
 def write_now(connection: Connection, data: bytes) -> bytes:
     """Write what the kernel takes at once, and return the rest.
 
@@ -16,12 +22,7 @@ def write_now(connection: Connection, data: bytes) -> bytes:
     Nothing is written while Twisted still has earlier bytes in its queue, because these bytes would
     overtake them.
     """
-    if (
-        connection._tempDataLen
-        or connection.dataBuffer
-        or not connection.connected
-        or connection.disconnecting
-    ):
+    if not is_drained(connection):
         return data
     sent = connection.writeSomeData(data)
     return data[sent:] if isinstance(sent, int) else data

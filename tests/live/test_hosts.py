@@ -13,6 +13,7 @@ import socket
 from collections.abc import AsyncIterator
 from http.client import HTTPConnection
 from pathlib import Path
+from random import Random
 
 import pytest
 import pytest_twisted
@@ -143,6 +144,39 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         await cluster.ready("n1")
         await load.check("n1")
         assert host.log_text().count("serves clients on") == 2
+
+
+@pytest_twisted.ensureDeferred
+async def test_long_answers_of_another_process_arrive_whole_and_in_order(tmp_path: Path) -> None:
+    """A client with a small buffer asks for all files at once. Others leave in the middle."""
+    async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:
+        host, rng = cluster["n1"], Random(1)
+        files = [rng.randbytes(rng.randint(1, 3_000_000)) for _ in range(12)]
+        asks = []
+        for number, data in enumerate(files):
+            path = f"/v1/buckets/b/objects/{number}"
+            assert (await cluster.ask("n1", "PUT", path, data)).status == 200
+            asks.append(f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
+
+        def connect(buffer_bytes: int) -> socket.socket:
+            client = socket.socket()
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
+            client.settimeout(20)
+            client.connect(("127.0.0.1", host.api))
+            return client
+
+        for ask, data in zip(asks, files, strict=True):
+            with connect(65536) as client, client.makefile("rb") as stream:
+                client.sendall(ask)
+                stream.read(len(data) // 2)
+        for buffer_bytes in (65536, 1 << 20):
+            with connect(buffer_bytes) as client, client.makefile("rb") as stream:
+                client.sendall(b"".join(asks))
+                for data in files:
+                    assert b" 200 " in stream.readline()
+                    while stream.readline() != b"\r\n":
+                        pass
+                    assert stream.read(len(data)) == data
 
 
 @pytest_twisted.ensureDeferred

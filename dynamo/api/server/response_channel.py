@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
 
 from dynamo.api.server.port import Port
-from dynamo.replica.direct_write import write_now
+from dynamo.replica.direct_write import is_drained, write_now
 
 TRANSFER_BYTES = 1024 * 1024
 """Bytes that one system call may send, or receive of a large body."""
@@ -183,6 +183,10 @@ class ResponseChannel(HTTPChannel):
         if handle is not None:
             with suppress(OSError):
                 handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+
+    def takes_direct_writes(self) -> bool:
+        """Return True if bytes may be written to the socket now, past this object."""
+        return self._socket is not None and is_drained(self._socket)
 
     def find_socket(self) -> Any:
         """Return the socket, or None if a test has none."""

@@ -62,6 +62,12 @@ class Withdraw(LinkMessage):
 class SendMore(LinkMessage):
     """The client has room for the next piece of the answer."""
 
+    may_write: bool = False
+    """True if the receiver may write to the client's socket, until its next `AnswerPiece`."""
+
+    has_socket: bool = False
+    """True if that socket comes with this."""
+
 
 class AnswerPiece(LinkMessage):
     """Bytes for the client. `key_id` is the access key that it has proved."""

@@ -33,7 +33,8 @@ class PassedChannel:
     guest, is_busy, counted, key_id = False, True, 0, ""
 
     blocked = True
-    """After each piece of a long answer, the handler waits until the client has room for more."""
+    """False while bytes go straight to the client's socket. Otherwise the handler waits after each
+    piece of a long answer, until the other process has sent it."""
 
     _writable: Deferred[None] | None = None
 
@@ -69,6 +70,13 @@ class PassedChannel:
             client.detach()
 
     def send(self, data: bytes) -> None:
+        if not self.blocked and self._handle is not None and data:
+            # The last byte stays behind. So the other process knows of the end before the client.
+            whole, sent = memoryview(data), 0
+            with suppress(OSError):  # It also finds out if the client has gone.
+                sent = os.writev(self._handle, [self._data, whole[:-1]])
+            self._data, data = self._data[sent:], bytes(whole[max(sent - len(self._data), 0) :])
+            self.blocked = len(self._data) + len(data) > 1
         self._data += data
 
     def when_writable(self) -> Deferred[None]:
@@ -76,8 +84,11 @@ class PassedChannel:
         self._writable = Deferred()
         return self._writable
 
-    def resume(self) -> None:
-        """Let the handler send the next piece."""
+    def resume(self, handle: int | None, may_write: bool) -> None:
+        """Let the handler send the next piece. `handle` is the client's socket, if it comes now."""
+        if handle is not None:
+            self._handle = handle
+        self.blocked = self._handle is None or not may_write
         writable, self._writable = self._writable, None
         if writable is not None:
             writable.callback(None)
@@ -93,7 +104,7 @@ class PassedChannel:
         self.end()
 
     def _send_piece(self, *, is_last: bool) -> None:
-        data, self._data = self._data, b""
+        data, self._data, self.blocked = self._data, b"", True
         self._origin.link.send(links.AnswerPiece(self._passed.number, data, is_last, self.key_id))
 
     def end(self) -> None:
@@ -121,12 +132,17 @@ class Origin:
         for message in messages:
             if type(message) is links.Pass:
                 self._serve(message)
-            elif (request := self.requests.get(message.number)) is None:
-                continue
-            elif isinstance(message, links.SendMore):
-                request.channel.resume()
-            else:
+            elif type(message) is links.SendMore:
+                self._resume(message)
+            elif (request := self.requests.get(message.number)) is not None:
                 _cancel(request)
+
+    def _resume(self, more: links.SendMore) -> None:
+        handle = self.link.handles.popleft() if more.has_socket else None
+        if (request := self.requests.get(more.number)) is not None:
+            request.channel.resume(handle, more.may_write)
+        elif handle is not None:
+            os.close(handle)
 
     def _serve(self, passed: links.Pass) -> None:
         site = self._sites[passed.site]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -49,6 +50,8 @@ class Passed:
     """Finds another way for the request."""
 
     serve_here: Callable[[Request], None]
+
+    has_given_socket: bool = attrs.field(default=False, kw_only=True)
 
 
 class Sibling:
@@ -124,7 +127,9 @@ class Sibling:
             handle is not None,
         )
         self._link.send(message, handle)
-        self._passed[number] = Passed(request, number, now, *ways)
+        self._passed[number] = Passed(
+            request, number, now, *ways, has_given_socket=handle is not None
+        )
         request.running = Deferred(partial(self._withdraw, number))
         if not self._is_watched:
             self._is_watched = True
@@ -171,8 +176,17 @@ class Sibling:
             self._ask_more(passed)
 
     def _ask_more(self, passed: Passed) -> None:
-        if self._link is not None and passed.number in self._passed:
-            self._link.send(links.SendMore(passed.number))
+        link, request = self._link, passed.request
+        if link is None or passed.number not in self._passed:
+            return
+        may_write = request.channel.takes_direct_writes()
+        if may_write and not (passed.has_given_socket or link.is_blocked):
+            with suppress(OSError):  # This process has no descriptor left.
+                handle = request.channel.find_socket().fileno()
+                link.send(links.SendMore(passed.number, may_write, has_socket=True), handle)
+                passed.has_given_socket = True
+                return
+        link.send(links.SendMore(passed.number, may_write))
 
     def _look(self) -> None:
         """Take back the reads that are late. A change may still be made, so it has to wait.
