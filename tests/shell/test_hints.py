@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from dynamo.core.versions.record import EMPTY
 from dynamo.sim.world.memory_engine import Table
 from dynamo.storage.records.hints import COUNT_PREFIX, HintStore, target_id
@@ -27,6 +29,15 @@ def test_several_writes_to_one_key_make_one_hint() -> None:
     assert disk.records.hints.counts == {"n2": 1}
     assert len(disk.read(b"k").versions) == 3
     assert disk.records.hints.has_any()
+
+
+def test_a_held_try_does_not_delete_the_owned_try_that_has_outranked_it() -> None:
+    """The bucket keeps the latest version. The hint would bring the empty record to all owners."""
+    disk, write = Disk(), replace(draft("x"), write=b"a write's own id")
+    first, second = (EMPTY.put(write, actor=f"a{n}", stamp=n, latest=True) for n in (1, 2))
+    disk.hold("n2", b"k", first)
+    now(disk.records.merge(BUCKET_ID, b"k", first.merge(second, latest=True), latest=True))
+    assert [version.actor for version in disk.read(b"k").versions] == ["a2"]
 
 
 def test_a_delivered_hint_is_dropped_together_with_its_copy() -> None:
