@@ -199,7 +199,7 @@ class RemoteReplica:
         if self._protocol is not None and self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = peer_messages.encode(ops, self._origin())
-        # Such operations have a queue of their own. To repeat one would make a second version.
+        # `Coordinate` has a queue of its own. To repeat it would make a second version.
         ask = self._link.ask if type(ops[0]) is first_release.Coordinate else self._ask
         code, data = await ask("POST", "/peer/ops", body)
         if code in REFUSALS and len(ops) > 1:

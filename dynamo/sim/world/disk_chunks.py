@@ -178,9 +178,9 @@ class SimChunks:
         self._named = dict.fromkeys(range(256), 1)
         self._synced = dict.fromkeys(range(256), 0)
         self._new: dict[bytes, int] = {}
+        """The chunks whose names are not synced yet."""
         for shelf in sorted({digest[0] for digest in shelves.live}):  # As `FileChunks` does.
             shelves.sync(shelf, shelves.changes)
-        """The chunks whose names are not synced yet."""
         self._stopped: Deferred[None] | None = None
         shelves.temps.clear()
 
