@@ -12,7 +12,7 @@ GET /v1/repair                  when each partition was last equal on all its ow
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import reduce
+from functools import partial, reduce
 from typing import Any, Literal, Protocol
 
 import attrs
@@ -191,16 +191,17 @@ class OperatorApi:
         name = decode_bucket(bucket)
         file = decode_key(key)
         partition, preference, replies = await self.coordinator.inspect(name, file)
+        is_latest = (await self.coordinator.find_bucket(name)).properties.conflicts == "latest"
         actors: set[str] = set()
         for reply in replies.values():
             if not isinstance(reply, Exception):
-                record = _record_of(reply)
+                record = _record_of([reply], is_latest)
                 actors.update(record.context)
                 for version in record.siblings():
                     request.access.require_stored(name, file, version)
         shown, hosts = short_names(actors), group_by_host(self.view.members())
         replicas = [
-            _host_replica_json(host, hosts.get(host, ()), replies, shown)
+            _host_replica_json(host, hosts.get(host, ()), replies, shown, is_latest)
             for host in hosts_of(replies)
         ]
         owners = hosts_of(preference.owners)
@@ -219,9 +220,10 @@ def _time(seconds: float | None) -> str | None:
     return None if seconds is None else timestamp(int(seconds * 1000))
 
 
-def _record_of(reply: InspectReply) -> Record:
-    """Return all that one replica holds of a key, including what it keeps for other owners."""
-    return reply.owned.merge(reply.held) if reply.held.has_history() else reply.owned
+def _record_of(replies: Sequence[InspectReply], is_latest: bool) -> Record:
+    """Return all that some replicas hold of a key, including what they keep for other owners."""
+    records = [record for reply in replies for record in (reply.owned, reply.held)]
+    return reduce(partial(Record.merge_own, may_be_latest=is_latest), records)
 
 
 def _host_replica_json(
@@ -229,6 +231,7 @@ def _host_replica_json(
     processes: Sequence[MemberStatus],
     replies: Mapping[str, InspectReply | Exception],
     names: Mapping[str, str],
+    is_latest: bool,
 ) -> dict[str, Any]:
     """Return what a node holds of a key, or why it is not known.
 
@@ -241,7 +244,7 @@ def _host_replica_json(
         told["processes"] = list(asked)
     if answers := [reply for reply in asked.values() if not isinstance(reply, Exception)]:
         kept_for = hosts_of(owner for reply in answers for owner in reply.hint_for)
-        record = reduce(Record.merge, map(_record_of, answers))
+        record = _record_of(answers, is_latest)
         return {
             **told,
             **_record_json(record, names),

@@ -301,6 +301,7 @@ class Node(Service):
             key_index=KeyIndex(self.engine.view()),
             merkle_index=self.merkle_index,
             deleted_buckets=self.buckets.gone,
+            may_keep_latest=self.buckets.may_keep_latest,
             request_repair=self._record_corrupt,
             count_corruption=self.metrics.corruption_found,
             now_ms=lambda: self._agreed_clock.peek_ms(),

@@ -243,10 +243,7 @@ class LocalReplica:
 
         The sender may have slept while the bucket was changed to keep siblings.
         """
-        if not op.latest:
-            return False
-        bucket = self._buckets.by_id.get(op.bucket_id)
-        return bucket is None or bucket.properties.conflicts == "latest"
+        return op.latest and self._buckets.may_keep_latest(op.bucket_id)
 
     def _merged(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
         if isinstance(outcome, DynamoError):

@@ -308,6 +308,24 @@ def test_the_later_of_a_write_and_a_delete_wins_in_a_latest_bucket() -> None:
     assert late.merge(write, latest=True).siblings() == ()
 
 
+@pytest.mark.parametrize("writes", [(1, 1), (1, 2)], ids=["two tries", "two writes"])
+def test_own_records_that_cover_each_other_keep_the_latest_version(writes: tuple[int, int]) -> None:
+    """With siblings, the same records mean that a client has deleted each version."""
+    context = {"a": 1, "b": 1}
+    old, new = (
+        Record(context, (make_draft(write=keyed(write), size=0, etag="").named(actor, 1, stamp),))
+        for write, actor, stamp in zip(writes, "ab", (1, 2), strict=True)
+    )
+    for one, other in ((old, new), (new, old)):
+        assert one.merge_own(other, may_be_latest=True).versions == new.versions
+        assert one.merge_own(other, may_be_latest=False).versions == ()
+
+
+def test_own_records_keep_their_siblings_even_if_the_bucket_may_keep_the_latest() -> None:
+    one, other = (EMPTY.put(draft(n), actor=f"a{n}", stamp=n) for n in (1, 2))
+    assert len(one.merge_own(other, may_be_latest=True).siblings()) == 2
+
+
 def test_a_new_dot_is_higher_than_all_dots_that_the_client_has_seen() -> None:
     """The client may know dots that this record does not contain."""
     assert EMPTY.put(draft(1), actor="a", stamp=1).context == {"a": 1}

@@ -36,6 +36,7 @@ def build_records(engine: Engine, chunks: Chunks, run: Run = run_here, **parts: 
         "observe": lambda stamp: None,
         "merkle_index": MerkleIndex(8, lambda bucket_id: 3),
         "deleted_buckets": {},
+        "may_keep_latest": lambda bucket_id: False,
         "request_repair": lambda bucket_id, key: None,
         "count_corruption": lambda kind: None,
     }

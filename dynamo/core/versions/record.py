@@ -470,6 +470,16 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
             return _record(union, kept, before, self.replaced, other.replaced, latest=True)
         return _record(union, kept, before, self.replaced, other.replaced)
 
+    def merge_own(self, other: Record, *, may_be_latest: bool) -> Record:
+        """Merge two records of the same node, which cannot be sure of their bucket's rule.
+
+        The rule for siblings spares all concurrent versions, so it comes first. But where only the
+        latest version is kept, a record may cover one that no client has replaced, such as another
+        try of the same write. By that rule, both records could lose their version.
+        """
+        merged = self.merge(other)
+        return self.merge(other, latest=True) if may_be_latest and not merged.versions else merged
+
     def _follows(self, plain: Version) -> bool:
         """Return True if a conditional version here has replaced a try of the same plain write.
 

@@ -75,6 +75,9 @@ class RecordReader:
 
     hints: HintStore
 
+    may_keep_latest: Callable[[bytes], bool]
+    """Returns False for the id of a bucket that is known to keep siblings."""
+
     request_repair: Callable[[bytes, bytes], object]
     """Called with bucket id and key each time the key's record turns out to be corrupt."""
 
@@ -186,7 +189,8 @@ class RecordReader:
             if self.hints.has_any():
                 held = load_row(view, HELD, row, key)
                 if held.has_history():
-                    record = _join(record, bodies.join(view, HELD, row, held) if whole else held)
+                    held = bodies.join(view, HELD, row, held) if whole else held
+                    record = self._join(bucket_id, record, held)
         except Corrupt:
             self.request_repair(bucket_id, key)
             raise
@@ -212,7 +216,7 @@ class RecordReader:
                 kept = record_rows.look_whole(view, table, bucket_id, key)
                 if kept.is_corrupt and not kept.is_unrecoverable:
                     raise
-                record = _join(record, kept.record)
+                record = self._join(bucket_id, record, kept.record)
             return record if whole else record.strip(), True
 
     def read_owned_and_held(
@@ -256,7 +260,7 @@ class RecordReader:
                         record = EMPTY
                         break
                 known = record_rows.require(kept, key)
-                record = known if record is EMPTY else _join(record, known)
+                record = known if record is EMPTY else self._join(bucket_id, record, known)
             yield key, record
 
     def rows_to_send(self, wanted: Sequence[tuple[bytes, bytes]], bytes_max: int) -> list[bytes]:
@@ -347,15 +351,5 @@ class RecordReader:
         """Return the tables that may have the record of a key."""
         return TABLES if self.hints.has_any() else TABLES[:1]
 
-
-def _join(owned: Record, held: Record) -> Record:
-    """Merge the two records that this node has of a key, without knowing the bucket's rule.
-
-    If only the latest version is kept, one try of a write may have outranked another. By the rule
-    for siblings, a client would have replaced that write, and both tries would go.
-    """
-    merged = owned.merge(held)
-    if merged.versions or not len(owned.versions) == len(held.versions) == 1:
-        return merged
-    is_one_write = owned.versions[0].write == held.versions[0].write
-    return owned.merge(held, latest=True) if is_one_write else merged
+    def _join(self, bucket_id: bytes, owned: Record, held: Record) -> Record:
+        return owned.merge_own(held, may_be_latest=self.may_keep_latest(bucket_id))

@@ -201,7 +201,8 @@ class Rebuild:
         else:
             self._unconfirmed.add(row)
             if there is not None:
-                record = RECORD_ROWS["records"].decode(row, there).merge(record)
+                other = RECORD_ROWS["records"].decode(row, there)
+                record = other.merge_own(record, may_be_latest=True)
         form = PACKED_FORMAT if bodies.is_separated(record) else ROW_FORMAT
         txn.put("records", row, RECORD_ROWS["records"].encode(row, record, form))
 

@@ -356,6 +356,11 @@ class BucketTable:
         bucket = self.by_id.get(bucket_id)
         return (bucket.properties.n if bucket is not None else None) or default
 
+    def may_keep_latest(self, bucket_id: bytes) -> bool:
+        """Return False if a bucket is known to keep siblings."""
+        bucket = self.by_id.get(bucket_id)
+        return bucket is None or bucket.properties.conflicts == "latest"
+
     def copies_wanted(self, default: int) -> int:
         """Return the highest number of copies that any bucket wants."""
         return max(self.copy_counts(default))
