@@ -128,7 +128,7 @@ class Coordinator:
             self.lister, writer.hybrid, writer.wall_ms, rng, self.write_back
         )
         self.conditional = ConditionalWriter(writer, self.versions, self.write_back, rng)
-        self.version_writer = VersionWriter(self.versions, writer, self.conditional, self._delete)
+        self.version_writer = VersionWriter(self.versions, writer, self.conditional)
 
     async def create_bucket(
         self,
@@ -421,23 +421,11 @@ class Coordinator:
         raw = record_key(key, version_id or NULL).encode()
         order = WriteOrder(found.bucket_id, raw, None, context, terms, attempt, left)
         if version_id or not _keeps_versions(found, key):
-            return await self._delete(order)
+            return await self.writer.write(order)
         write = self.bodies.write_id(attempt)
         return await self.version_writer.store(
             found, key, replace(order, draft=make_delete_marker(write))
         )
-
-    async def _delete(self, order: WriteOrder) -> WriteResult:
-        """Delete what a record shows, or the versions that the order's context has seen."""
-        if order.context is None and not order.terms.keeps_latest:
-            grace = self.repairer.grace
-            since = grace.enter()
-            try:
-                shown = await self.reader.shown_context(order.bucket_id, order.key, order.terms)
-            finally:
-                grace.leave(since)
-            order = replace(order, context=shown)
-        return await self.writer.write(order)
 
     async def get(
         self, bucket: str, key: str, *, options: RequestOptions, version_id: str = ""

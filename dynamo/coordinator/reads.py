@@ -30,7 +30,7 @@ from dynamo.coordinator.preference_cache import PreferenceCache
 from dynamo.coordinator.requests import QuorumOptions
 from dynamo.core.quorum import NOBODY, ReadTally, Verdict
 from dynamo.core.ring.preference_list import PreferenceList
-from dynamo.core.versions.record import Context, Record, Version
+from dynamo.core.versions.record import EMPTY, Record, Version
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.interfaces import ClusterView
 from dynamo.log import make_logger
@@ -128,22 +128,19 @@ class ReadCoordinator:
         await read.start()
         return read.result(needs_quorum=terms.strict)
 
-    async def shown_context(
-        self, bucket_id: bytes, key: bytes, terms: QuorumOptions
-    ) -> Context | None:
-        """Return a context that covers all versions which a read shows, for a delete without one.
+    async def read_shown(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:
+        """Return the versions that a read shows, without content, for a delete without a context.
 
         The record of a single node is not enough for that, because the node may have missed the
-        last write. If too few nodes answer in time, return None. With a strict quorum, raise
+        last write. If too few nodes answer in time, return `EMPTY`. With a strict quorum, raise
         `QuorumNotMet` instead.
         """
         terms = attrs.evolve(terms, timeout=min(terms.timeout, LOOK_S))
         read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
         await read.start()
         if read.tally.verdict != "won" and not terms.strict:
-            return None
-        # If a record was lost, its context is too. The node that gives the dot knows that.
-        return read.result().record.context or None
+            return EMPTY
+        return read.result().record
 
 
 class QuorumRead(Poll[str, PeerReply]):

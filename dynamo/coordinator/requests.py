@@ -352,6 +352,13 @@ def _count(asked: Count | None, bucket: Count | None, default: Count, n: int) ->
     return majority(n) if chosen == "quorum" else min(chosen, n)
 
 
+class Beginning(msgspec.Struct, frozen=True):
+    """A moment by the reactor's clock, and by the clock that stamps versions."""
+
+    seconds: float
+    stamp: int
+
+
 class WriteOrder(msgspec.Struct, frozen=True):
     """A write or delete by a client, as `WriteCoordinator` carries it out."""
 
@@ -361,7 +368,7 @@ class WriteOrder(msgspec.Struct, frozen=True):
     """The version to store, None for a delete."""
     context: Context | None
     """The versions that the client has seen, and that the write replaces. None means all that the
-    node that gives the dot holds."""
+    node that gives the dot holds, and for a delete all that a read shows."""
     terms: QuorumOptions
     attempt: Attempt | None = None
     """The client's retry key, None if the client will not send the request again."""
@@ -370,8 +377,8 @@ class WriteOrder(msgspec.Struct, frozen=True):
     effect."""
     after: int = 0
     """A stamp that the new version's stamp must exceed."""
-    spares_after: int | None = None
-    """A stamp. If it is given, the write fails rather than replace a version with a higher one."""
+    began: Beginning | None = None
+    """When this try began, if its client may repeat it. `WriteCoordinator` sets it."""
 
     @property
     def write(self) -> bytes:

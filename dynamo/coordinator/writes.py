@@ -32,18 +32,19 @@ from dynamo.coordinator.first_release import (
     has_later_fields,
     require_later_release,
 )
+from dynamo.coordinator.late_tries import LateTries
 from dynamo.coordinator.preference_cache import PreferenceCache
-from dynamo.coordinator.reads import ReadCoordinator, ReplicaAnswers
+from dynamo.coordinator.reads import ReadCoordinator
 from dynamo.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.coordinator.requests import (
     Attempt,
+    Beginning,
     WriteOrder,
     WriteResult,
     require_client,
     require_reachable,
 )
 from dynamo.coordinator.stamp_inquiries import StampInquiries, find_audience
-from dynamo.core.quorum import majority
 from dynamo.core.ring.preference_list import PreferenceList
 from dynamo.core.versions import isolated_writes
 from dynamo.core.versions.hybrid_clock import HybridClock
@@ -64,9 +65,6 @@ from dynamo.wire.peer_messages import Reserve, ReserveReply
 
 RENEWAL_S = 60.0
 """Least seconds between two new actor names that a node takes because too many dots are open."""
-
-RETRIED_S = 0.5
-"""Seconds after which a client may repeat a request that it got no answer to."""
 
 log = make_logger()
 
@@ -96,6 +94,7 @@ class WriteCoordinator:
     is_listened: Callable[[bytes], bool] = lambda bucket_id: False
     """A function that returns True for the id of a bucket whose feed somebody reads."""
     retries: ClientRetries = attrs.field(init=False)
+    _late: LateTries = attrs.field(init=False)
     _lateness: TimeoutQueue = attrs.field(init=False)
     _stamps: StampInquiries = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
@@ -104,6 +103,7 @@ class WriteCoordinator:
     def __attrs_post_init__(self) -> None:
         self._lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
         self.retries = ClientRetries(self.replication, self.reader, self._lateness)
+        self._late = LateTries(self.clock, lambda stamp: self.hybrid.observe(self.wall_ms(), stamp))
         committer = self.replication.records.committer
         self._stamps = StampInquiries(self.replication.view, committer, self.clock, self._lateness)
 
@@ -120,8 +120,13 @@ class WriteCoordinator:
         replication, terms = self.replication, order.terms
         if has_later_fields(order):
             await require_later_release(replication.view.protocol, "this kind of file")
+        stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
+        if order.attempt is not None:
+            order = replace(order, began=Beginning(self.clock.seconds(), stamp))
         since = replication.grace.enter()
         try:
+            if order.draft is None and order.context is None and not terms.keeps_latest:
+                order = await self._with_shown_context(order)
             place = (order.bucket_id, order.key)
             preference = self.preferences.preference_list(*place, terms.n, terms.strict)
             if order.draft is not None and not (
@@ -135,15 +140,9 @@ class WriteCoordinator:
             elif order.draft is None and self.is_listened(order.bucket_id):
                 order = self._with_time(order)  # The tombstone has to stay for the readers.
             if order.attempt is not None and not order.attempt.first:
-                began, stamp = self.clock.seconds(), self.hybrid.tick(self.wall_ms())
                 found = await self.retries.look(order, preference)
                 if found.record.has_write(order.write):
                     return await self.retries.earlier_answer(order, preference, since, found)
-                if self.clock.seconds() - began > RETRIED_S:
-                    order = _after_slow_look(order, preference, found, stamp)
-                    # A version may only seem newer, by a wrong clock. The next try replaces it.
-                    self.hybrid.observe(self.wall_ms(), _highest_stamp(found.record))
-            stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
             names = self._nodes_for_dot(order, preference)
             if names and names[0] == replication.view.name:
                 return await self._store(order, preference, stamp, since, names[1:])
@@ -155,6 +154,13 @@ class WriteCoordinator:
             return await self.retries.earlier_answer(order, preference, since, found)
         finally:
             replication.grace.leave(since)
+
+    async def _with_shown_context(self, order: WriteOrder) -> WriteOrder:
+        """Return a delete with the context of all versions that a read shows, if there are any."""
+        shown = await self.reader.read_shown(order.bucket_id, order.key, order.terms)
+        self._late.require_not_overtaken(order, _highest_stamp(shown))
+        # If a record was lost, its context is too. The node that gives the dot knows that.
+        return replace(order, context=shown.context or None)
 
     def _mark_isolated(self, order: WriteOrder) -> WriteOrder:
         """Return the order so that its record shows that, and when, its bucket was in doubt."""
@@ -208,14 +214,14 @@ class WriteCoordinator:
             # A write without a context replaces all versions, also those that this node has missed.
             if lacked and (context is None or terms.keeps_latest):
                 known = await self._known_with_others(order, lacked)
-                _require_not_overtaken(order, _highest_stamp(known))
                 stamp = max(stamp, _highest_stamp(known) + 1)
                 context = known.context if context is None else context
             if terms.keeps_latest:
                 stamp = await self._raise_stamp(order, preference, stamp, me)
-            if order.spares_after is not None:
-                held = replication.records.read(*place, whole=False)
-                _require_not_overtaken(order, _highest_stamp(held))
+            claims = self.reserver.reservations.claims(place, order.write)
+            if self._late.is_late(order):
+                held = _highest_stamp(replication.records.read_replaced(*place, whole=False)[0])
+                self._late.require_not_overtaken(order, max(stamp, held, claims.stamp))
             require_client(order.left)
             stored = replication.records.store_client_write(
                 *place,
@@ -223,7 +229,7 @@ class WriteCoordinator:
                 actor=self.reserver.actor(),
                 stamp=stamp,
                 context=context,
-                claims=self.reserver.reservations.claims(place, order.write),
+                claims=claims,
                 latest=terms.keeps_latest,
                 write=order.write,
                 owner=me in preference.all_owners,
@@ -262,24 +268,21 @@ class WriteCoordinator:
 
         `refusal` says why this node could not give a dot itself.
         """
-        view, began = self.replication.view, self.clock.seconds()
+        view = self.replication.view
         reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
         found = await forward_or_reserve(view, self.clock, order, names, stamp, reserve)
         if isinstance(found, WriteResult):
             return found
         node, reserved = found
-        may_be_repeated = order.attempt is not None and self.clock.seconds() - began > RETRIED_S
-        if may_be_repeated and reserved.record.may_have_forgotten(stamp):
-            # The file remembers only newer writes, and may have forgotten another try of this one.
-            raise NotReady("The file was written too often since this request began. Try again.")
+        self._late.require_remembered(order, reserved.record)
         if order.write in reserved.record.replaced:
             # The reply lacks all versions, also those that are newer than the other try. To publish
             # it would delete them.
             raise OtherTryStored
-        _require_not_overtaken(order, reserved.stamp)
         stamp = max(stamp, reserved.stamp + 1)
         if order.terms.keeps_latest:
             stamp = await self._raise_stamp(order, preference, stamp, node)
+        self._late.require_not_overtaken(order, stamp)
         require_client(order.left)
         record = reserved.record.put(
             order.draft,
@@ -428,30 +431,6 @@ class WriteCoordinator:
 
 def _highest_stamp(record: Record) -> int:
     return max((version.stamp for version in record.versions), default=0)
-
-
-def _after_slow_look(
-    order: WriteOrder, preference: PreferenceList, found: ReplicaAnswers, stamp: int
-) -> WriteOrder:
-    """Return the order for a try that began at `stamp`, and has long waited for the owners.
-
-    Its client may have gone on through another node meanwhile, and then written the file again. If
-    most owners are silent, this node cannot know. So the try must spare what is newer than itself.
-    """
-    answered = sum(owner in found.records for owner in preference.owners)
-    is_blind = order.context is None or order.terms.keeps_latest
-    if not is_blind or answered >= majority(len(preference.owners)):
-        return order
-    return replace(order, spares_after=stamp)
-
-
-def _require_not_overtaken(order: WriteOrder, highest: int) -> None:
-    """Raise `NotReady` if the write has to spare a version with the stamp `highest`."""
-    if order.spares_after is not None and highest > order.spares_after:
-        raise NotReady(
-            "The file was written again while this request waited for its owners, so the request "
-            "changed nothing. Try again."
-        )
 
 
 def _result(order: WriteOrder, record: Record, spread: ReplicaFanOut, node: str) -> WriteResult:

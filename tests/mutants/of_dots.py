@@ -24,7 +24,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.core.versions.reservations:Reservations.reserve",
-                "self._open.setdefault(place, []).append(Open(actor, counter, write))",
+                "self._open.setdefault(place, []).append(Open(actor, counter, write, now))",
                 "self._open.setdefault(place, [])",
             ),
         ),

@@ -114,8 +114,8 @@ MUTANTS = (
         ("I3",),
         (
             Edit(
-                "dynamo.coordinator.coordinator:Coordinator._delete",
-                "if order.context is None and not order.terms.keeps_latest:",
+                "dynamo.coordinator.writes:WriteCoordinator.write",
+                "if order.draft is None and order.context is None and not terms.keeps_latest:",
                 "if False:",
             ),
         ),

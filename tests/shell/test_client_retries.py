@@ -261,6 +261,39 @@ def test_a_try_that_waited_for_silent_owners_spares_a_newer_write(
 
 
 @MODES
+@pytest.mark.parametrize("is_first", [False, True], ids=["any try", "first try"])
+@pytest.mark.parametrize("is_stored", [False, True], ids=["on its way", "stored"])
+@pytest.mark.parametrize("change", ["put", "delete"])
+def test_a_late_try_spares_a_newer_write_although_the_owner_answers(
+    change: str, is_stored: bool, is_first: bool, conflicts: str
+) -> None:
+    """The owner does not know of a retry that only a fallback has stored."""
+    cluster = TestCluster(4, n=1, conflicts=conflicts)
+    owner, slow, other, _ = cluster.ranking("k")
+    cluster.put(owner, "k", b"oldest")
+    cluster.link(slow, owner).delay = 0.7
+    coordinator, attempt = cluster.nodes[slow].coordinator, Attempt(FIRST.write, first=is_first)
+    late = cluster.begin(
+        cluster.put_later(slow, "k", b"old", attempt=attempt)
+        if change == "put"
+        else coordinator.delete("b", "k", options=RequestOptions(), attempt=attempt)
+    )
+    late.addErrback(lambda failure: failure.trap(NotReady, Replaced))
+    cluster.pass_time(0.1)
+    cluster.link(other, owner).delay = 0.01
+    newer = cluster.begin(cluster.put_later(other, "k", b"new"))
+    cluster.until(lambda: len(cluster.nodes[owner].coordinator.writer.reserver.reservations), "dot")
+    if not is_stored:
+        cluster.link(other, owner).delay = 3.0
+    cluster.pass_time(20)
+    assert late.called
+    cluster.wait(newer)
+    cluster.heal()
+    cluster.hand_off()
+    assert b"new" in cluster.bodies(owner, "k")
+
+
+@MODES
 @pytest.mark.parametrize("newer", [REPLACED_MAX, REPLACED_MAX + 8])
 def test_a_try_that_the_record_may_have_forgotten_changes_nothing(
     newer: int, conflicts: str

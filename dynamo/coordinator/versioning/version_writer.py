@@ -6,16 +6,15 @@ repeats. They are found by the id of their write.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
 from dynamo.coordinator.conditional.conditional_writes import ConditionalOrder, ConditionalWriter
+from dynamo.coordinator.late_tries import RETRIED_S
 from dynamo.coordinator.requests import Attempt, WriteOrder, WriteResult, stays, to_the_end
 from dynamo.coordinator.versioning.file_versions import FileVersions, VersionPlace
-from dynamo.coordinator.writes import RETRIED_S, WriteCoordinator
+from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import record_key, versioning_of
 from dynamo.errors import Replaced
@@ -29,8 +28,6 @@ class VersionWriter:
     versions: FileVersions
     writer: WriteCoordinator
     conditional: ConditionalWriter
-    delete: Callable[[WriteOrder], Awaitable[WriteResult]]
-    """A function that deletes what a record shows."""
 
     async def store(self, bucket: Bucket, key: str, order: WriteOrder) -> WriteResult:
         """Store a new version of the file `key`. Its record is found here, and not in `order`."""
@@ -121,7 +118,7 @@ class VersionWriter:
             # A version whose notes were changed stays, because a lock may be among them.
             if any(version.write == write for version in record.siblings()):
                 place = record_key(key, version_id).encode()
-                await self.delete(
+                await self.writer.write(
                     replace(order, key=place, draft=None, context=None, attempt=None, left=stays)
                 )
         if not tries:

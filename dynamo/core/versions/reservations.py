@@ -43,11 +43,12 @@ OPEN_MAX = 50_000
 
 
 class Open(NamedTuple):
-    """An open dot, and the id of the write that it was reserved for."""
+    """An open dot, the id of the write that it was reserved for, and the stamp of that moment."""
 
     actor: str
     counter: int
     write: bytes
+    stamp: int
 
     @property
     def may_repeat(self) -> bool:
@@ -64,8 +65,11 @@ class ClaimedDots(NamedTuple):
     writes: tuple[bytes, ...]
     """Ids of the writes with these dots that their clients may repeat."""
 
+    stamp: int
+    """The stamp of the moment at which the last of them was reserved, or 0."""
 
-NOTHING_CLAIMED = ClaimedDots({}, ())
+
+NOTHING_CLAIMED = ClaimedDots({}, (), 0)
 
 
 @attrs.define
@@ -87,13 +91,14 @@ class Reservations:
         *,
         actor_epoch: str,
         min_counter: int = 0,
+        now: int = 0,
     ) -> tuple[str, int]:
         """Reserve a dot for a write and return it as actor and counter.
 
         `write` is the id of the write. If a node asks again for a write that no client repeats, it
         gets the same dot. `held` is the record on this node's disk. `seen` is the context that the
         client sent, or None. The slots are named after the node's `actor_epoch`: `n1~7~2`, `n1~7~3`
-        and so on. The counter is higher than `min_counter`, as in `Record.put`.
+        and so on. The counter is higher than `min_counter`, as in `Record.put`. `now` is a stamp.
 
         Raises `Overloaded` if too many dots are open.
         """
@@ -115,7 +120,7 @@ class Reservations:
         actor = f"{actor_epoch}~{slot}"
         last = max([dot.counter for dot in known if dot.actor == actor], default=0)
         counter = max(held.context.get(actor, 0), (seen or {}).get(actor, 0), last, min_counter) + 1
-        self._open.setdefault(place, []).append(Open(actor, counter, write))
+        self._open.setdefault(place, []).append(Open(actor, counter, write, now))
         self._count += 1
         return actor, counter
 
@@ -132,7 +137,8 @@ class Reservations:
         dots: dict[str, int] = {}
         for dot in claimed:
             dots[dot.actor] = max(dot.counter, dots.get(dot.actor, 0))
-        return ClaimedDots(dots, tuple([dot.write for dot in claimed if dot.may_repeat]))
+        writes = tuple([dot.write for dot in claimed if dot.may_repeat])
+        return ClaimedDots(dots, writes, max([dot.stamp for dot in claimed], default=0))
 
     def close_known(self, place: Place, held: Record) -> None:
         """Close the open dots of a key whose writes have arrived in `held`, the record on disk."""

@@ -103,17 +103,23 @@ class DotReserver:
             # `rest` has the newest ones only, so this one may be missing there.
             return ReserveReply("", 0, stamp, Record(replaced={write: known.replaced[write]}))
         if not latest:
-            rest = rest.with_replaced(claims.writes, now)
+            rest, stamp = rest.with_replaced(claims.writes, now), max(stamp, claims.stamp)
         if not write and not is_lost:
             return ReserveReply("", 0, stamp, rest)
-        dot = self._reserve_dot(place, write, held, context, min_counter)
+        dot = self._reserve_dot(place, write, held, context, min_counter, now)
         if not write:
             # Owners replace a lost record only by one with a history.
             return ReserveReply("", 0, stamp, rest.merge(Record(dict([dot]))))
         return ReserveReply(*dot, stamp, rest)
 
     def _reserve_dot(
-        self, place: Place, write: bytes, held: Record, context: Context | None, min_counter: int
+        self,
+        place: Place,
+        write: bytes,
+        held: Record,
+        context: Context | None,
+        min_counter: int,
+        now: int,
     ) -> tuple[str, int]:
         actor = self.actor()
         self._require_given(actor, min_counter, join_contexts(held.context, context or {}))
@@ -126,6 +132,7 @@ class DotReserver:
             context,
             actor_epoch=accounting.actor_epoch_of(self.records.engine.view(), actor),
             min_counter=min_counter,
+            now=now,
         )
         self._gives(dot[1])
         return dot
