@@ -47,6 +47,10 @@ LATE_S = 0.01
 LATE_MAX = 8
 """The number of batches that may be on their way while some are late."""
 
+GATHER_OPS = 20
+"""A batch that gathers waits while each turn of the reactor adds a request, until it has so many.
+To send it costs both nodes as much as dozens of reads in it."""
+
 Request = PeerRequest | Callable[[], PeerRequest]
 """A request, or a function that makes it when its batch leaves."""
 
@@ -61,7 +65,8 @@ class BatchQueue:
 
     `send` sends one batch, and returns one reply for each request, in the same order. The set
     `filled` contains this queue while requests wait in it. `is_slow()` returns True while a batch
-    may wait for a slow disk. Then more are sent if the last one is late.
+    may wait for a slow disk. Then more are sent if the last one is late. With `gathers`, a busy
+    node fills a batch before it sends it.
     """
 
     def __init__(
@@ -72,6 +77,7 @@ class BatchQueue:
         in_flight_max: int = 1,
         filled: set[BatchQueue] | None = None,
         is_slow: Callable[[], bool] = lambda: False,
+        gathers: bool = False,
     ) -> None:
         self.peer = peer
         self._filled = filled if filled is not None else set()
@@ -79,6 +85,9 @@ class BatchQueue:
         self._send = send
         self._in_flight_max = in_flight_max
         self._is_slow = is_slow
+        self._gathers = gathers
+        self._last_count = 0
+        """Requests in the last batch. After a single one, the next does not wait for company."""
         self._in_flight = 0
         """Batches on their way for which others wait."""
         self._alone = 0
@@ -153,7 +162,7 @@ class BatchQueue:
         """Send the next batch at the end of this turn, unless it has to wait for another."""
         if self._in_flight < self._in_flight_max or self._may_overtake():
             self._flushing = True
-            self._clock.callLater(0, self._flush)
+            self._clock.callLater(0, self._gather if self._gathers else self._flush)
 
     def _may_overtake(self) -> bool:
         """Return True if the last batch is late, and probably waits for a slow disk."""
@@ -161,8 +170,16 @@ class BatchQueue:
             return False
         return self._clock.seconds() - self._sent_at > LATE_S
 
+    def _gather(self, count_before: int = 0) -> None:
+        """Send the next batch, unless this turn has added to it and the next one may too."""
+        count = len(self._queue)
+        if count_before < count < GATHER_OPS and max(count, self._last_count) > 1:
+            self._clock.callLater(0, self._gather, count)
+        else:
+            self._flush()
+
     def _flush(self) -> None:
-        self._flushing = False
+        self._flushing, self._last_count = False, len(self._queue)
         batch: Batch = {}
         size = 0
         while self._queue and len(batch) < OPS_MAX:

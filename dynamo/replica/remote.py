@@ -156,6 +156,7 @@ class RemoteReplica:
             IN_FLIGHT[name],
             self._filled,
             is_slow=self._is_slow if name == "read" else lambda: False,
+            gathers=name == "read",
         )
         return queue
 

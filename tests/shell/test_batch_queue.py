@@ -15,7 +15,7 @@ from dynamo.api.node_metrics import crowded
 from dynamo.core.versions.record import Record, make_draft
 from dynamo.errors import Overloaded, PeerBroke, PeerUnreachable, StorageFull
 from dynamo.replica import batch_queue as lane_module
-from dynamo.replica.batch_queue import LATE_MAX, LATE_S, BatchQueue
+from dynamo.replica.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, BatchQueue
 from dynamo.wire import error_codec, peer_messages
 from dynamo.wire.peer_messages import (
     BucketRead,
@@ -34,14 +34,19 @@ class Peer:
     result of each operation by name.
     """
 
-    def __init__(self, in_flight_max: int = 1) -> None:
+    def __init__(self, in_flight_max: int = 1, *, gathers: bool = False) -> None:
         self.clock = Clock()
         self.batches: list[tuple[Sequence[PeerRequest], Deferred[Sequence[PeerReply]]]] = []
         self.heard: dict[str, Any] = {}
         self.broken_off: list[object] = []
         self.is_slow = False
         self.queue = BatchQueue(
-            "n2", self.clock, self._send, in_flight_max, is_slow=lambda: self.is_slow
+            "n2",
+            self.clock,
+            self._send,
+            in_flight_max,
+            is_slow=lambda: self.is_slow,
+            gathers=gathers,
         )
 
     def _send(self, ops: Sequence[PeerRequest]) -> Deferred[Sequence[PeerReply]]:
@@ -425,3 +430,23 @@ def test_a_node_is_crowded_if_its_disk_or_a_queue_to_a_healthy_peer_is(
     assert not crowded(idle, doubtful, {peer.queue})
     assert not crowded(idle, healthy, set())
     assert crowded(busy, healthy, set())
+
+
+def arrive_in_turns(peer: Peer, *counts: int) -> None:
+    """Let so many requests arrive in turns of the reactor that follow each other."""
+    for _ in range(counts[0]):
+        peer.ask("b")
+    if counts[1:]:
+        peer.clock.callLater(0, arrive_in_turns, peer, *counts[1:])
+
+
+@pytest.mark.parametrize(
+    ("counts", "size"),
+    [((1, 1), 1), ((2, 1, 3), 6), ((2, 1, 0, 3), 3), ((GATHER_OPS - 1, 1, 1), GATHER_OPS)],
+    ids=["a single one", "each turn adds", "a turn adds none", "full"],
+)
+def test_a_batch_gathers_while_requests_keep_coming(counts: tuple[int, ...], size: int) -> None:
+    peer = Peer(gathers=True)
+    arrive_in_turns(peer, *counts)
+    peer.turn()
+    assert peer.sizes() == [size]
