@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -151,23 +152,23 @@ class NodeService(MultiService):
 
     def heed_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
         """Start the node again when `dynamo expand` asks. It has `stop_s` seconds to stop."""
-        take = partial(restart_request.take_restart_request, config.node.data_dir)
 
         def again() -> None:
             _remove_pid_file(self._twistd)
             self._restarter.restart_on_request()
 
-        def look() -> None:
-            run_aside(reactor)(take).addCallback(looked)
+        def requested() -> None:
+            log.make_logger().info("This node starts again, with its new configuration.")
+            self._stop_and(again, reactor, stop_s)
 
-        def looked(is_requested: bool) -> None:
-            if is_requested:
-                log.make_logger().info("This node starts again, with its new configuration.")
-                self._stop_and(again, reactor, stop_s)
-            else:
-                reactor.callLater(restart_request.LOOK_S, look)
+        def watch() -> None:
+            while not restart_request.take_restart_request(config.node.data_dir):
+                time.sleep(restart_request.LOOK_S)
+            reactor.callFromThread(requested)
 
-        looked(False)
+        # In a thread of its own, a look neither wakes the reactor nor lets it wait for the disk.
+        thread = threading.Thread(target=watch, name="restart", daemon=True)
+        reactor.callLater(restart_request.LOOK_S, thread.start)
 
     def _stop_and(self, again: Callable[[], object], clock: Any, seconds: float) -> None:
         """Call `again` when the node has stopped, but after so many seconds at the latest."""
