@@ -137,7 +137,7 @@ class FormsApi:
             context=context,
             options=_OPTIONS,
             expect="present",
-            condition=request.access.guards.get((bucket, key)),
+            condition=request.access.guard_of(bucket, key),
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
@@ -258,7 +258,7 @@ class FormsApi:
             context=context,
             options=_OPTIONS,
             expect=expect,
-            condition=request.access.guards.get((bucket, key)),
+            condition=request.access.guard_of(bucket, key),
             attempt=read_attempt(request),
             left=request.has_client_left,
         )

@@ -104,7 +104,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
     """
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
-        return request.access.guards.get((bucket, key))
+        return request.access.guard_of(bucket, key)
     given = [request.header(name) for name in (b"if-match", b"if-none-match")]
     tags = [each for each in given if each is not None and each.strip() != "*"]
     if not all(map(is_tag_list, tags)):
@@ -113,7 +113,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
         raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
     if tags:
         request.access.require("read", bucket, key)  # The answer tells something of the content.
-    return with_guard(write_condition(given[0], given[1]), request.access.guards.get((bucket, key)))
+    return with_guard(write_condition(given[0], given[1]), request.access.guard_of(bucket, key))
 
 
 def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: Container[bytes]) -> None:

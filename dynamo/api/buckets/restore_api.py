@@ -173,7 +173,7 @@ class _Restore:
             await _require_change(self.request.access, "DeleteObject", self.bucket, key)
             _require_versioning(await self.coordinator.find_bucket(self.bucket))
             left = self.request.has_client_left
-            guard = self.request.access.guards.get((self.bucket, key))
+            guard = self.request.access.guard_of(self.bucket, key)
             await self.coordinator.delete(
                 self.bucket, key, options=STRICT, condition=guard, left=left
             )
@@ -195,7 +195,7 @@ class _Restore:
         if self.wanted.dry_run:
             return {}
         upload = upload_again(self.coordinator, found, version, notes)
-        left, guard = self.request.has_client_left, access.guards.get((self.bucket, key))
+        left, guard = self.request.has_client_left, access.guard_of(self.bucket, key)
         written = await self.coordinator.put(
             self.bucket, key, upload, options=STRICT, condition=guard, left=left
         )

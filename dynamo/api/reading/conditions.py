@@ -33,7 +33,7 @@ def admit_condition(
     """
     if has_tags(if_match) or has_tags(if_none_match):
         request.access.require("GetObject", bucket, key)
-    guard = request.access.guards.get((bucket, key))
+    guard = request.access.guard_of(bucket, key)
     return with_guard(write_condition(if_match, if_none_match, shown), guard)
 
 

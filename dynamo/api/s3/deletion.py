@@ -79,7 +79,7 @@ async def _delete(
         call.request.access.require(action, call.bucket, key)
     if version_id:
         return await _delete_version(store, call, key, version_id, expected, bypass=bypass)
-    guard = call.request.access.guards.get((call.bucket, key))
+    guard = call.request.access.guard_of(call.bucket, key)
     try:
         written = await store.coordinator.delete(
             call.bucket,

@@ -91,7 +91,7 @@ def store_object(
 def read_condition(call: S3Call) -> Condition | None:
     """Return the condition on the object that a call writes, or None if it has none."""
     if OF_WRITES.isdisjoint(call.fields):
-        return call.request.access.guards.get((call.bucket, call.key))
+        return call.request.access.guard_of(call.bucket, call.key)
     tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
     return admit_condition(call.request, call.bucket, call.key, *tags, etag_of)
 

@@ -59,6 +59,10 @@ class RequestAccess:
     """The conditions that a change must have, by bucket and key, if `require` has allowed it only
     because no file of somebody else was there."""
 
+    def guard_of(self, bucket: str, key: str) -> Guard | None:
+        """Return the condition that a change of a file must have, if there is one."""
+        return self.guards.get((bucket, key))
+
     def require(
         self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
     ) -> None:
