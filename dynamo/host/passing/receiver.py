@@ -18,29 +18,34 @@ from zope.interface import implementer
 from dynamo.api.server.channel import report_request
 from dynamo.api.server.request import Request
 from dynamo.api.server.request_body import BufferedBody
-from dynamo.api.server.response_channel import FRESH_S, TCP_ESTABLISHED
+from dynamo.api.server.response_channel import FRESH_S
 from dynamo.api.server.site import Site
 from dynamo.core.ring.hosts import PROCESSES_MAX
 from dynamo.host.passing import link as links
+from dynamo.host.passing.client_socket import ClientSocket
 
 
 class PassedChannel:
     """Stands for the client's connection and its transport, for one request.
 
     It has what `Request` and `Connections` use of a `Channel`. `handle` is the client's socket.
+
+    A short answer goes through the other process. A long one goes straight to the socket, unless
+    there is TLS or the client is slow. Its last byte always goes through the other process, so that
+    this one knows of the end before the client can close.
     """
 
     guest, is_busy, counted, key_id = False, True, 0, ""
 
-    blocked = True
-    """False while bytes go straight to the client's socket. Otherwise the handler waits after each
-    piece of a long answer, until the other process has sent it."""
-
+    _socket: ClientSocket | None = None
+    _may_write = _has_asked = False
+    _unsent = b""
     _writable: Deferred[None] | None = None
 
     def __init__(self, passed: links.Pass, site: Site, origin: Origin, handle: int | None) -> None:
-        self._passed, self.site, self._origin, self._handle = passed, site, origin, handle
-        self._data = b""
+        self._passed, self.site, self._origin = passed, site, origin
+        if handle is not None:
+            self._socket = ClientSocket(handle, site.reactor)
 
     @property
     def transport(self) -> PassedChannel:
@@ -61,36 +66,48 @@ class PassedChannel:
 
     def has_client_left(self, age: float = FRESH_S) -> bool:
         """Return what `ResponseChannel.has_client_left` does. Either process may have paused."""
-        if self._handle is None or self.site.reactor.seconds() - self._passed.silent_at < age:
+        if self._socket is None or self.site.reactor.seconds() - self._passed.silent_at < age:
             return False
-        client = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 0, self._handle)
-        try:
-            return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
-        finally:
-            client.detach()
+        return self._socket.has_client_left()
+
+    @property
+    def blocked(self) -> bool:
+        """True if the handler has to wait before it sends the next piece."""
+        return not self._may_write or len(self._unsent) > 1
 
     def send(self, data: bytes) -> None:
-        if not self.blocked and self._handle is not None and data:
-            # The last byte stays behind. So the other process knows of the end before the client.
-            whole, sent = memoryview(data), 0
-            with suppress(OSError):  # It also finds out if the client has gone.
-                sent = os.writev(self._handle, [self._data, whole[:-1]])
-            self._data, data = self._data[sent:], bytes(whole[max(sent - len(self._data), 0) :])
-            self.blocked = len(self._data) + len(data) > 1
-        self._data += data
+        if self._may_write and self._socket is not None and data:
+            self._unsent = self._socket.write(self._unsent, memoryview(data)[:-1]) + data[-1:]
+        else:
+            self._unsent += data
 
     def when_writable(self) -> Deferred[None]:
-        self._send_piece(is_last=False)
         self._writable = Deferred()
+        self._wait()
         return self._writable
 
     def resume(self, handle: int | None, may_write: bool) -> None:
-        """Let the handler send the next piece. `handle` is the client's socket, if it comes now."""
+        """Go on, for the other process has sent all. `handle` is the socket, if it comes now."""
         if handle is not None:
-            self._handle = handle
-        self.blocked = self._handle is None or not may_write
-        writable, self._writable = self._writable, None
-        if writable is not None:
+            self._socket = ClientSocket(handle, self.site.reactor)
+        self._go_on(may_write and self._socket is not None)
+
+    def _wait(self) -> None:
+        if self._may_write and self._socket is not None:
+            self._socket.wait_for_room(self._go_on)
+        elif self._has_asked or self._passed.is_secure:
+            self._send_piece(is_last=False)
+        else:
+            self._has_asked = True  # An empty piece asks for the socket.
+            self._origin.link.send(links.AnswerPiece(self._passed.number, b"", False, self.key_id))
+
+    def _go_on(self, may_write: bool) -> None:
+        self._may_write, data, self._unsent = may_write, self._unsent, b""
+        self.send(data)
+        if data and self.blocked:
+            self._wait()
+        elif self._writable is not None:
+            writable, self._writable = self._writable, None
             writable.callback(None)
 
     def requestDone(self, request: Request) -> None:
@@ -104,7 +121,7 @@ class PassedChannel:
         self.end()
 
     def _send_piece(self, *, is_last: bool) -> None:
-        data, self._data, self.blocked = self._data, b"", True
+        data, self._unsent, self._may_write = self._unsent, b"", False
         self._origin.link.send(links.AnswerPiece(self._passed.number, data, is_last, self.key_id))
 
     def end(self) -> None:
@@ -112,9 +129,9 @@ class PassedChannel:
         self._origin.requests.pop(self._passed.number, None)
         if self.key_id:
             self.site.connections.assign(self, "")  # type: ignore[arg-type]
-        handle, self._handle = self._handle, None
-        if handle is not None:
-            os.close(handle)
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
 
 
 class Origin:
