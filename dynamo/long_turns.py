@@ -101,9 +101,11 @@ def _poll(reactor: Any, timeout: float | None) -> None:
     not use it, and it takes a twentieth of the time of a small request.
     """
     sockets = reactor._selectables
-    for number, event in reactor._poller.poll(timeout, len(sockets)):
-        if number in sockets:  # An earlier event may have closed it.
-            reactor._doReadOrWrite(sockets[number], number, event)
+    events = reactor._poller.poll(timeout, len(sockets))
+    for ready, number, event in [(sockets.get(n), n, event) for n, event in events]:
+        # An earlier event may have closed the socket, and a new one may have got its number.
+        if ready is not None and sockets.get(number) is ready:
+            reactor._doReadOrWrite(ready, number, event)
 
 
 def _name_of_call(due: tuple[Any, ...]) -> str:

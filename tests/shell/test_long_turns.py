@@ -62,7 +62,11 @@ def test_a_long_turn_is_counted_and_logged_by_name(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
-def test_sockets_are_timed_and_one_may_close_another(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_sockets_are_timed_and_one_may_close_another(
+    is_reused: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new socket with the number of the closed one does not get its event."""
     from twisted.internet.epollreactor import EPollReactor
 
     timed, reactor = Timed(monkeypatch), EPollReactor()
@@ -76,6 +80,8 @@ def test_sockets_are_timed_and_one_may_close_another(monkeypatch: pytest.MonkeyP
         def doRead(self) -> None:
             timed.work(0.05)
             reactor.removeAll()
+            for end in (one, other) if is_reused else ():
+                reactor.addReader(Slow(end))
 
     one, other = socket.socketpair()
     with one, other:
