@@ -131,7 +131,12 @@ class Disks:
         hosts = [other for other in self._world.hosts.values() if other is not host]
         others = [other.drive for other in hosts if other.node is not None]
         if kind == "chunk_flip":
-            where = host.drive.flip_chunk(self._rng, lambda d: _whole_elsewhere(d, others))
+            held = {drive: _held_chunks(drive.durable()) for drive in others}
+
+            def is_spare(digest: bytes) -> bool:
+                return _whole_elsewhere(digest, [d for d in others if digest not in held[d]])
+
+            where = host.drive.flip_chunk(self._rng, is_spare)
         else:
             pictures = [drive.durable() for drive in others]
 
@@ -203,6 +208,12 @@ def _rebuilt(
 
 def _is_last_copy(table: str, row: bytes, others: list[DiskView]) -> bool:
     return table in ("records", "bodies") and all(other.get(table, row) is None for other in others)
+
+
+def _held_chunks(view: DiskView) -> set[bytes]:
+    """Return the chunks that a node keeps for other owners. It deletes them after the handoff."""
+    held = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
+    return {digest for kept in held for digest in kept.record.chunk_digests()}
 
 
 def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
