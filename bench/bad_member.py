@@ -15,7 +15,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import signal
 import subprocess
 import sys
 import tempfile
@@ -84,11 +83,11 @@ def inject(fault: str, nodes: list[Process], disk: Path) -> Iterator[None]:
             while dump.write(bytes(1 << 20)):
                 pass
     if fault == "frozen":
-        os.kill(bad.pid, signal.SIGSTOP)
+        bad.freeze()
     try:
         yield
     finally:
-        os.kill(bad.pid, signal.SIGCONT)
+        bad.thaw()
         (disk / "dump").unlink(missing_ok=True)
         run("nft", "flush chain ip bench out")
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import http.client
 import random
-import re
 import signal
 import socket
 import sys
@@ -104,20 +103,13 @@ def hang_on(port: int, idle: int, uploads: int, downloads: int) -> list[socket.s
     return held
 
 
-def most_memory(node: Process) -> int:
-    """Return the most memory in bytes that a node has ever used."""
-    text = Path(f"/proc/{node.pid}/status").read_text()
-    found = re.search(r"VmHWM:\s+(\d+) kB", text)
-    return int(found[1]) * 1024 if found else 0
-
-
 def row(name: str, load: Load, node: Process) -> str:
     """Return the table row of one load."""
     cells = []
     for waits in load.waits.values():
         ranked = sorted(waits)
         cells.append(f"{ranked[len(ranked) * 99 // 100] * 1000:.0f}")
-    memory = most_memory(node) // MIB
+    memory = node.memory()["VmHWM"] // MIB
     return f"| {name} | {' | '.join(cells)} | {len(load.faults)} | {memory} |"
 
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 import argparse
 import http.client
 import json
-import os
 import random
 import signal
 import sys
@@ -144,12 +143,12 @@ def measure(folder: Path, count: int, seconds: float) -> tuple[list[Wait], list[
         calm.start()
         before = calm.result()
         load = Load(nodes[:-1], owners, seconds + AFTER_S, seconds + PATIENCE_S)
-        os.kill(frozen.pid, signal.SIGSTOP)
+        frozen.freeze()
         try:
             load.start()
             time.sleep(seconds)
         finally:
-            os.kill(frozen.pid, signal.SIGCONT)
+            frozen.thaw()
         return before, load.result()
     finally:
         stop_all(nodes)

@@ -11,6 +11,7 @@ import json
 import os
 import random
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -116,6 +117,16 @@ class Process:
         children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
         return [self.pid, *map(int, children.split())]
 
+    def freeze(self, pids: Sequence[int] = ()) -> None:
+        """Stop the process and its children with SIGSTOP, or only those with the ids `pids`."""
+        for pid in pids or self.family():
+            os.kill(pid, signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        """Let the process and its children go on."""
+        for pid in self.family():
+            os.kill(pid, signal.SIGCONT)
+
     def _read(self, name: str) -> list[str]:
         return [Path(f"/proc/{pid}/{name}").read_text() for pid in self.family()]
 
@@ -133,9 +144,9 @@ class Process:
         return [sum(map(int, kib)) * 1024 for kib in found]
 
     def memory(self) -> dict[str, int]:
-        """Return the resident bytes by kind: VmRSS (all), RssAnon and RssFile."""
+        """Return the resident bytes by kind: VmRSS (all), RssAnon, RssFile, VmHWM (the most)."""
         text = "".join(self._read("status"))
-        found = re.findall(r"^(VmRSS|RssAnon|RssFile):\s+(\d+) kB", text, re.M)
+        found = re.findall(r"^(VmHWM|VmRSS|RssAnon|RssFile):\s+(\d+) kB", text, re.M)
         return {name: sum(int(n) for k, n in found if k == name) * 1024 for name, _ in found}
 
     def kill(self) -> None:

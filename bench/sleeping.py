@@ -19,7 +19,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
 import random
 import signal
 import sys
@@ -332,7 +331,9 @@ class Faults:
         # A node may have left the ring since it was chosen.
         nodes = [self.run.nodes[name] for name in names if name in self.run.nodes]
         for node in nodes:
-            os.kill(node.pid, signal.SIGSTOP)
+            family = node.family()  # Of a host with several processes, often only one stops.
+            is_partly = len(family) > 1 and self.rng.random() < 0.5
+            node.freeze([self.rng.choice(family)] if is_partly else family)
         await asyncio.sleep(seconds)
         for node in nodes:
             wake(node)
@@ -400,8 +401,8 @@ async def placed(http: Http, port: int) -> set[str]:
 
 def wake(node: Process) -> None:
     """Let a process go on that stood still. It may have ended meanwhile."""
-    with suppress(ProcessLookupError):
-        os.kill(node.pid, signal.SIGCONT)
+    with suppress(ProcessLookupError, FileNotFoundError):
+        node.thaw()
 
 
 async def attack(run: Run, given: argparse.Namespace) -> Counter[str]:
