@@ -1,4 +1,4 @@
-"""The owner of a file sends a long answer to a client of another process of its host."""
+"""The owner of a file sends its answers to the clients of another process of its host."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
+from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 from dynamo.host.passing import link as links
 from dynamo.host.passing.client_socket import PATIENCE_S
 from dynamo.host.passing.receiver import PassedChannel
@@ -112,3 +113,22 @@ def test_a_request_that_is_withdrawn_during_a_wait_leaves_nothing_behind(ends: A
     download.server.close()
     download.read()
     assert download.client.recv(1) == b""
+
+
+@pytest.mark.parametrize("size", [10, 30_000], ids=["with room", "more than the kernel takes"])
+def test_hurried_answers_leave_early_and_stay_in_order(ends: Any, size: int) -> None:
+    reactor, got = MemoryReactorClock(), []
+    budget = MemoryBudget(reactor)
+    owner, other = (links.SiblingLink(e, reactor, budget, got.extend, pytest.fail) for e in ends)
+    answers = [links.AnswerPiece(n, bytes(size), True, "") for n in range(links.HURRIED_MIN + 1)]
+    for answer in answers:
+        owner.send(answer)
+        owner.hurry()
+    other.doRead()
+    assert got == (answers[:-1] if size == 10 else [])
+    reactor.advance(0)
+    other.doRead()
+    while reactor.getWriters():
+        owner.doWrite()
+        other.doRead()
+    assert (got, budget.used) == (answers, 0)

@@ -1,7 +1,8 @@
 """A connection between two processes of a host, and the messages on it.
 
-It is a Unix socket with an abstract name, which only a process of the same user may use. All
-messages of one turn of the reactor leave in one system call.
+It is a Unix socket with an abstract name, which only a process of the same user may use. The
+messages of one turn of the reactor leave together, so that changes share a commit. Answers that are
+ready at once leave a few at a time, so that the other process has work meanwhile.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import struct
 from array import array
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -25,10 +27,16 @@ from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 PASSED_MAX = 250
 """Requests that may be on one link. Linux takes up to 253 descriptors in one call."""
 
+HURRIED_MIN = 4
+"""Messages that are worth a system call before the end of the turn."""
+
 _BUFFER = memoryview(bytearray(256 * 1024))
 """All links read into this. To allocate so much for each read would cost more than the read."""
 
 _HANDLES_BYTES = socket.CMSG_SPACE(PASSED_MAX * array("i").itemsize)
+_LOST_HANDLES = int(socket.MSG_CTRUNC)
+"""The flag of a message whose descriptors are lost, because this process has too many files."""
+
 _LENGTH, _CREDENTIALS = struct.Struct("!I"), struct.Struct("iII")
 
 
@@ -145,12 +153,23 @@ class SiblingLink:
             self._reactor.callLater(0, self._flush)
         self._messages.append(message)
 
+    def hurry(self) -> None:
+        """Send the waiting messages now if there are enough. This never ends the link."""
+        if len(self._messages) >= HURRIED_MIN and not self._handles:
+            self._pack()
+            with suppress(OSError):  # The end of the turn deals with that.
+                del self._unsent[: self._socket.send(self._unsent)]
+
+    def _pack(self) -> None:
+        data, self._messages = _encode(self._messages), []
+        self._unsent += _LENGTH.pack(len(data))
+        self._unsent += data
+
     def _flush(self) -> None:
-        messages, self._messages, self._will_flush = self._messages, [], False
-        if messages and self.fileno() >= 0:
-            data = _encode(messages)
-            self._unsent += _LENGTH.pack(len(data))
-            self._unsent += data
+        self._will_flush = False
+        if self._messages:
+            self._pack()
+        if self._unsent and self.fileno() >= 0:
             self.doWrite()
 
     def doWrite(self) -> None:
@@ -184,7 +203,7 @@ class SiblingLink:
             size, parts, flags = 0, [], 0
         for _, _, handles in parts:
             self.handles += array("i", handles)
-        if not size or flags & socket.MSG_CTRUNC:  # The latter if this process has too many files.
+        if not size or flags & _LOST_HANDLES:
             self.connectionLost()
             return
         unread, messages = self._unread, []

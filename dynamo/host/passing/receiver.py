@@ -172,6 +172,8 @@ class Origin:
         request = self.requests[passed.number] = Request(channel, passed.head)
         request.body = BufferedBody(passed.body)
         site.router.serve(request)
+        if request.finished:
+            self.link.hurry()
 
     def _lost(self) -> None:
         for request in list(self.requests.values()):
