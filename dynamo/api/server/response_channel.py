@@ -41,6 +41,12 @@ TCP_ESTABLISHED = 1
 """State of a TCP connection on Linux that neither side has closed."""
 
 
+def has_ended(handle: socket.socket) -> bool:
+    """Return True if either side has closed a TCP connection, even behind unread bytes. This needs
+    Linux."""
+    return handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
+
+
 def close_now(tcp: Connection) -> None:
     """Close a TCP connection in this turn of the reactor.
 
@@ -212,8 +218,7 @@ class ResponseChannel(HTTPChannel):
         try:
             if getattr(self.transport, "transport", None) is not None and sys.platform == "linux":
                 # The client says goodbye in TLS before it closes, so there are bytes to read.
-                state = handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
-                return bool(state != TCP_ESTABLISHED)
+                return has_ended(handle)
             return not handle.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
             return False

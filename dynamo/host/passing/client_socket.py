@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IDelayedCall, IWriteDescriptor
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from dynamo.api.server.response_channel import TCP_ESTABLISHED
+from dynamo.api.server.response_channel import has_ended
 
 PATIENCE_S = 0.1
 """Seconds without room after which a client counts as slow."""
@@ -30,7 +30,7 @@ class ClientSocket:
         """Return True if either side has closed the connection."""
         client = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 0, self._handle)
         try:
-            return client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] != TCP_ESTABLISHED
+            return has_ended(client)
         finally:
             client.detach()
 
