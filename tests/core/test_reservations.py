@@ -16,7 +16,7 @@ from dynamo.core.versions.record import (
     join_contexts,
     make_draft,
 )
-from dynamo.core.versions.reservations import NOTHING_CLAIMED, SLOTS_MAX, Reservations
+from dynamo.core.versions.reservations import SLOTS_MAX, Reservations
 from dynamo.errors import Overloaded
 from tests.support.examples import examples
 
@@ -157,7 +157,7 @@ def test_each_try_of_a_repeated_write_gets_a_dot_of_its_own() -> None:
     book = Reservations()
     assert take(book, retried(1)) == (f"{ACTOR_EPOCH}~2", 1)
     assert take(book, retried(1)) == (f"{ACTOR_EPOCH}~3", 1)
-    assert book.claims(PLACE, retried(1)) == NOTHING_CLAIMED
+    assert book.claims(PLACE, retried(1)) == ({}, (), 0)
     assert book.claims(PLACE, b"other").writes == (retried(1), retried(1))
 
 

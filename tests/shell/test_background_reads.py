@@ -226,7 +226,13 @@ def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
         return SimpleNamespace(get=get)
 
     engine.view = view  # type: ignore[method-assign]
-    return RecordReader(engine, disk, HintStore(view_of()), bool, lambda bucket_id, key: None)
+    return RecordReader(
+        engine,
+        disk,
+        HintStore(view_of()),
+        may_keep_latest=lambda bucket_id: False,
+        request_repair=lambda bucket_id, key: None,
+    )
 
 
 @pytest.mark.parametrize("missing", ["records", "bodies"])
