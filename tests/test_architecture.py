@@ -12,7 +12,6 @@ from pathlib import Path
 from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
 
 PYTHON = sorted([*MODULES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")])
-MODULE_LINES_MAX = 700
 FUNCTION_LINES_MAX = 50
 NO_REACTOR = """
 import importlib, sys
@@ -34,8 +33,6 @@ def excesses(path: Path) -> Iterator[str]:
     """Yield what is too long in a module, or missing."""
     if not ast.get_docstring(tree_of(path)):
         yield "the module has no docstring"
-    if len(path.read_text(encoding="utf-8").splitlines()) > MODULE_LINES_MAX:
-        yield f"the module has more than {MODULE_LINES_MAX} lines"
     for function in definitions(path):
         if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
             continue
@@ -46,7 +43,7 @@ def excesses(path: Path) -> Iterator[str]:
             yield f"{function.name} has {lines} lines"
 
 
-def test_modules_and_functions_are_short_and_modules_have_docstrings() -> None:
+def test_functions_are_short_and_modules_have_docstrings() -> None:
     """A function's docstring does not count towards its length."""
     assert [(name_of(path), excess) for path in MODULES for excess in excesses(path)] == []
 

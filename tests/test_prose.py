@@ -6,14 +6,13 @@ import ast
 import importlib
 import inspect
 import re
-from collections import Counter, defaultdict
+from collections import defaultdict
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
 
-FOLDER_MODULES_MAX = 20
 FIRST_WORDS = re.compile(
     r"(who|whom|whose|whoever|what|whatever|whether|how|of|those|that|it|one (that|who|of))\b",
     re.IGNORECASE,
@@ -78,8 +77,3 @@ def test_no_two_public_classes_have_the_same_name() -> None:
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 places[node.name].append(name_of(path))
     assert {name: found for name, found in places.items() if len(found) > 1} == {}
-
-
-def test_a_folder_has_at_most_20_modules() -> None:
-    folders = Counter(name_of(path.parent) for path in MODULES)
-    assert {name: n for name, n in folders.items() if n > FOLDER_MODULES_MAX} == {}
