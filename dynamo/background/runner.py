@@ -37,9 +37,6 @@ IDLE_BEAT_S = 1.0
 """Idle tasks are stepped together, at multiples of these seconds. To wake a process that sleeps
 costs more than such a step."""
 
-RESTING_BEAT_S = 5.0
-"""The same while the node rests (`Runner.is_resting`). No idle task is stepped more often."""
-
 State = Literal["running", "idle", "paused"]
 
 log = make_logger()
@@ -174,8 +171,6 @@ class Runner:
         self._crowded = crowded
         self._tasks: dict[str, Task] = {}
         self._stopping = False
-        self.is_resting: Callable[[], bool] = lambda: False
-        """Return True if idle tasks are unlikely to find work without being woken."""
         self._began = clock.seconds()
 
     def add(self, task: Task) -> None:
@@ -307,11 +302,9 @@ class Runner:
         """Return the seconds until the last beat within the pause of an idle task."""
         if task.idle_s < IDLE_BEAT_S:
             return task.idle_s
-        beat_s = RESTING_BEAT_S if self.is_resting() else IDLE_BEAT_S
-        idle_s = max(task.idle_s, beat_s)
-        past_beat = (self._clock.seconds() - self._began + idle_s) % beat_s
+        past_beat = (self._clock.seconds() - self._began + task.idle_s) % IDLE_BEAT_S
         # A step that ended just before a beat must not be repeated at that beat.
-        return idle_s - past_beat if past_beat < beat_s * 0.9 else idle_s
+        return task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else task.idle_s
 
     def _run(self, task: Task) -> None:
         task.woken = False

@@ -44,11 +44,9 @@ class PauseDetector:
 
     def start(self) -> None:
         """Begin to watch the clock."""
-        self._restart_beats(self._clock.seconds())
+        now = self._clock.seconds()
+        self._beats, self._late_from = (now, now), now + PAUSE_S
         self._timer = self._clock.callLater(BEAT_S, self._beat)
-
-    def _restart_beats(self, at: float) -> None:
-        self._beats, self._late_from = (at, at), at + PAUSE_S
 
     def stop(self) -> None:
         """Watch the clock no longer."""
@@ -81,11 +79,8 @@ class PauseDetector:
         return self._beats[0] if self._beats is not None else float(self._clock.seconds())
 
     def _beat(self) -> None:
-        self._note_beat()
-        self._timer = self._clock.callLater(BEAT_S, self._beat)
-
-    def _note_beat(self) -> None:
         assert self._beats is not None
         self.since_pause()
         now = self._clock.seconds()
         self._beats, self._late_from = (self._beats[1], now), now + PAUSE_S
+        self._timer = self._clock.callLater(BEAT_S, self._beat)

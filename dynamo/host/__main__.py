@@ -15,7 +15,6 @@ if sys.argv[1:2] != [str(os.getppid())]:
 # A terminal sends its signals to all processes of the host. The supervisor acts on them.
 for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCONT])  # For `dynamo.host.heartbeat`.
 
 from dynamo.host.member import run  # noqa: E402
 

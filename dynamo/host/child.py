@@ -48,7 +48,7 @@ class Child(ProcessProtocol):
     _decoder: messages.Decoder = attrs.field(factory=messages.Decoder)
     _process: Any = None
 
-    def spawn(self, reactor: Any, heartbeat: int) -> None:
+    def spawn(self, reactor: Any) -> None:
         """Start the process, with the code of this one. It waits for the order `Start`."""
         code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
         path = sys.path if code in sys.path else [code, *sys.path]
@@ -58,8 +58,7 @@ class Child(ProcessProtocol):
         python = [sys.executable, "-P", "-X", "no_debug_ranges"]
         words = [*python, "-m", "dynamo.host", str(os.getpid()), f"{self.index + 1}"]
         pipes = {messages.ORDERS: "w", 1: "r", messages.LOG: "r", messages.REPORTS: "r"}
-        handles = {**pipes, messages.HEARTBEAT: heartbeat}
-        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=handles)
+        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=pipes)
 
     @property
     def is_serving(self) -> bool:

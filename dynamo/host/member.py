@@ -24,7 +24,6 @@ from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.errors import DynamoError
 from dynamo.host import messages
 from dynamo.host.directories import note_handed_over
-from dynamo.host.heartbeat import SleepingDetector
 from dynamo.host.passing.link import link_address
 from dynamo.host.passing.owners import OwnerFinder
 from dynamo.host.passing.receiver import RequestReceiver
@@ -100,11 +99,10 @@ class Member:
         self._receiver: RequestReceiver | None = None
         # The supervisor starts the process again, so it needs no command for that.
         self._restarter = Restarter((), NODE_CLOCK, partial(note_suspicion, config.node.data_dir))
-        pauses = SleepingDetector(reactor, messages.HEARTBEAT)
         preparation = attrs.evolve(start.host, config=config)
         try:
             self._node: Node = make_real_node(
-                config, reactor, self._damaged, preparation=preparation, pauses=pauses
+                config, reactor, self._damaged, preparation=preparation
             )
         except DynamoError as error:
             _refuse(str(error))

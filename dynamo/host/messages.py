@@ -17,8 +17,8 @@ import attrs
 from dynamo.config.first_start import Preparation
 from dynamo.core.problems.snapshot import Problem
 
-ORDERS, LOG, REPORTS, HEARTBEAT = 0, 2, 3, 4
-"""The descriptors of the pipes in the process, and that of `dynamo.host.heartbeat`."""
+ORDERS, LOG, REPORTS = 0, 2, 3
+"""The descriptors of the pipes in the process."""
 
 _LENGTH = struct.Struct("!I")
 

@@ -25,7 +25,6 @@ from dynamo.config.members import member_directory
 from dynamo.core.problems.snapshot import Problem
 from dynamo.host import directories, messages, ports
 from dynamo.host.child import Child
-from dynamo.host.heartbeat import Heartbeat
 from dynamo.host.log_relay import LogRelay
 from dynamo.storage.disk.worker_threads import Run
 
@@ -79,8 +78,6 @@ class HostSupervisor(Service):
 
     def startService(self) -> None:
         super().startService()
-        self._heartbeat = Heartbeat(self._reactor.seconds)
-        self._heartbeat.start()
         listen, node = self._host.config.listen, self._node
         for address in filter(None, (listen.api, listen.s3, listen.admin)):
             try:
@@ -124,7 +121,7 @@ class HostSupervisor(Service):
         child = self._children[index] = Child(index, self._relay, self._changed)
         self._began[index] = self._reactor.seconds()
         try:
-            child.spawn(self._reactor, self._heartbeat.handle)
+            child.spawn(self._reactor)
         except OSError as error:
             child.refusal, child.end = f"It gets no process ({error.strerror}).", "at once"
         self._changed(child)

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation, prepare
 from dynamo.node.directory_opening import open_directory
@@ -38,7 +37,6 @@ def makeNode(
     aside: Run = run_here,
     open_files: int = OPEN_FILES,
     preparation: Preparation | None = None,
-    pauses: PauseDetector | None = None,
 ) -> Node:
     """Return a node that has not been started.
 
@@ -46,11 +44,8 @@ def makeNode(
     (`dynamo.config.first_start`). `wall_clock` returns seconds since the epoch. Without
     `open_disk`, the node stores its data in the folder `node.data_dir`. `aside` runs computations
     that take seconds, if possible in another thread. `open_files` is the number of files that this
-    process may open. A member of a host gets the `preparation` that its supervisor has made,
-    and notices `pauses` with its help.
+    process may open. A member of a host gets the `preparation` that its supervisor has made.
     """
     preparation = preparation or prepare(config, os.urandom)
     open_disk = open_disk or partial(open_directory, preparation.config, reactor)
-    return Node(
-        preparation, reactor, rng, os.urandom, wall_clock, open_disk, aside, open_files, pauses
-    )
+    return Node(preparation, reactor, rng, os.urandom, wall_clock, open_disk, aside, open_files)

@@ -25,7 +25,6 @@ from dynamo.background.repair.anti_entropy import AntiEntropy
 from dynamo.background.repair.hinted_handoff import HintedHandoff
 from dynamo.background.repair.isolated_files import IsolatedFiles
 from dynamo.background.repair.partition_sync import RepairContext
-from dynamo.background.rest import RestWatch
 from dynamo.background.runner import Runner, Task
 from dynamo.background.tombstone_collector import TombstoneCollector
 from dynamo.coordinator.coordinator import Coordinator
@@ -85,8 +84,6 @@ class BackgroundTasks:
         self.runner = Runner(
             reactor, self.admission, lambda: crowded(records.committer, view, filled)
         )
-        if parts.config.node.processes > 1:
-            self.runner.is_resting = RestWatch(view, records.engine, reactor.seconds).is_resting
         context = RepairContext(view, parts.tree_responder, parts.grace)
         self._build_moves(parts, context)
         interval = parts.config.repair.interval

@@ -144,13 +144,12 @@ class Node(Service):
         open_disk: OpenDisk | None = None,
         aside: Run = run_here,
         open_files: int = OPEN_FILES,
-        pauses: PauseDetector | None = None,
     ) -> None:
         self._preparation = preparation
         self.config = config = preparation.config
         self._random_bytes = random_bytes
         audit = build_audit(config, wall_clock)
-        self._pauses = pauses or PauseDetector(reactor)
+        self._pauses = PauseDetector(reactor)
         spool = None if open_disk else Spool(config.node.data_dir, aside, random_bytes)
         self._sharing = SharedLimits(
             config.limits, reactor, self._pauses, wall_clock, open_files, audit, spool

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import os
-import signal
 import socket
 from contextlib import closing
 from pathlib import Path
@@ -15,7 +14,6 @@ from typing import Any
 import pytest
 from cryptography import x509
 from prometheus_client.parser import text_string_to_metric_families
-from twisted.internet.task import Clock
 
 from dynamo import log
 from dynamo.api.hosts.metrics_pages import join_pages
@@ -24,7 +22,6 @@ from dynamo.config import Address, Config, ConfigError, build, cores, parsing
 from dynamo.config.machine_check import check_usable
 from dynamo.config.members import member_config
 from dynamo.host import directories, ports
-from dynamo.host.heartbeat import Heartbeat, SleepingDetector
 from dynamo.host.log_relay import LogRelay
 from dynamo.replica.member_tls import certified_names
 from dynamo.wire.member_certificates import certified_name
@@ -183,37 +180,6 @@ def test_a_certificate_with_the_name_of_a_host_is_good_for_its_members() -> None
     names = certified_names(certificate)
     assert {certified_name("n1"), certified_name("n1/64")} <= names
     assert certified_name("n2/2") not in names
-
-
-@pytest.mark.parametrize("cause", ["", "signal", "machine", "machine woke", "long turn"])
-def test_a_sleeping_member_tells_a_pause_from_a_long_wait(
-    cause: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    reactor: Any = Clock()
-    reactor.advance(100)
-    heartbeat = Heartbeat(reactor.seconds)
-    heartbeat.beat()
-    reactor.advance(0.1)
-
-    def wait(seconds: float, is_beating: bool = True) -> None:
-        for _ in range(round(seconds * 10)):
-            reactor.advance(0.1)
-            if is_beating:
-                heartbeat.beat()
-
-    def poll(timeout: float, most: int) -> None:
-        wait(timeout, not cause.startswith("machine"))
-        wait(0.1, cause != "machine")
-
-    monkeypatch.setattr(signal, "sigtimedwait", lambda *_: cause == "signal" or None)
-    reactor._poller = SimpleNamespace(poll=poll)
-    detector = SleepingDetector(reactor, heartbeat.handle)
-    detector.start()
-    wait(1.0 if cause == "long turn" else 0.1)
-    reactor._poller.poll(5.0, 1)
-    os.close(heartbeat.handle)
-    assert (detector.since_pause() == 0) is bool(cause)
-    assert (reactor.seconds() - detector.oldest_arrival() > 5) is bool(cause)
 
 
 def test_processes_stay_on_a_core_only_if_there_is_one_for_each() -> None:
