@@ -47,4 +47,4 @@ docs/ARCHITECTURE.md follows one PUT and one GET through the files. docs/PROTOCO
 messages between nodes.
 """
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"

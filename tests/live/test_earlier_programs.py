@@ -15,11 +15,10 @@ from twisted.internet.threads import deferToThread
 from dynamo import __version__
 from dynamo.config import load
 from tests.support.processes import ROOT, Cluster, free_ports
-from tests.support.releases import FIRST, RELEASES, run_python, unpack
+from tests.support.releases import RELEASES, SECOND, Release, each_release, run_python
 
 pytestmark = pytest.mark.live
 
-LATER = [release for release in RELEASES if release != FIRST]
 LIST_COMMANDS = """
 import click
 from dynamo.cli.root import root
@@ -40,20 +39,22 @@ walk(root, "dynamo")
 
 
 @pytest.fixture(scope="module")
-def code(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+def code(tmp_path_factory: pytest.TempPathFactory) -> dict[Release, Path]:
     """Return the folder of each release."""
     parent = tmp_path_factory.mktemp("releases")
-    return {release: unpack(release, parent) for release in RELEASES}
+    return {release: release.unpack(parent) for release in RELEASES}
 
 
-@pytest.mark.parametrize("release", LATER)
-def test_pip_takes_this_release_for_a_newer_one(code: dict[str, Path], release: str) -> None:
+@each_release(since=SECOND.protocol)
+def test_pip_takes_this_release_for_a_newer_one(
+    code: dict[Release, Path], release: Release
+) -> None:
     earlier = run_path(str(code[release] / "dynamo" / "__init__.py"))["__version__"]
     assert Version(earlier) < Version(__version__)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_configuration_files_still_load(code: dict[str, Path], release: str) -> None:
+@each_release()
+def test_configuration_files_still_load(code: dict[Release, Path], release: Release) -> None:
     """conf/node.yaml has every key of its release."""
     for name in ("node", "n1", "n2", "n3"):
         path = code[release] / "conf" / f"{name}.yaml"
@@ -61,10 +62,10 @@ def test_configuration_files_still_load(code: dict[str, Path], release: str) -> 
         assert str(load(path, host_name="host").listen.api) == given["listen"]["api"]
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@each_release()
 @pytest.mark.parametrize("program", ["sim", "demo"])
 def test_the_simulator_and_the_demo_keep_their_flags(
-    code: dict[str, Path], release: str, program: str
+    code: dict[Release, Path], release: Release, program: str
 ) -> None:
     def flags(folder: Path) -> set[str]:
         source = (folder / "dynamo" / program / "__main__.py").read_text()
@@ -73,15 +74,17 @@ def test_the_simulator_and_the_demo_keep_their_flags(
     assert set() < flags(code[release]) <= flags(ROOT)
 
 
-@pytest.mark.parametrize("release", LATER)
-def test_the_command_keeps_its_verbs_and_flags(code: dict[str, Path], release: str) -> None:
+@each_release(since=SECOND.protocol)
+def test_the_command_keeps_its_verbs_and_flags(code: dict[Release, Path], release: Release) -> None:
     old, new = (run_python(at, "-c", LIST_COMMANDS).splitlines() for at in (code[release], ROOT))
     assert "dynamo ring leave" in old
     assert set(old) - set(new) == set()
 
 
-@pytest.mark.parametrize("release", LATER)
-def test_the_embedded_node_still_runs(code: dict[str, Path], release: str, tmp_path: Path) -> None:
+@each_release(since=SECOND.protocol)
+def test_the_embedded_node_still_runs(
+    code: dict[Release, Path], release: Release, tmp_path: Path
+) -> None:
     source = (code[release] / "examples" / "embedded_node.py").read_text()
     for usual, free in zip((8001, 7001), free_ports(2), strict=True):
         source = source.replace(f"127.0.0.1:{usual}", f"127.0.0.1:{free}")
@@ -89,10 +92,10 @@ def test_the_embedded_node_still_runs(code: dict[str, Path], release: str, tmp_p
     assert printed.endswith("stored by a program that is its own server")
 
 
-@pytest.mark.parametrize("release", LATER)
+@each_release(since=SECOND.protocol)
 @pytest_twisted.ensureDeferred
 async def test_earlier_clients_work_with_this_node(
-    code: dict[str, Path], release: str, tmp_path: Path
+    code: dict[Release, Path], release: Release, tmp_path: Path
 ) -> None:
     cluster = Cluster(tmp_path, ["n1"], seeds=[])
     url, home = cluster["n1"].url, str(tmp_path)

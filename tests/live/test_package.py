@@ -16,7 +16,7 @@ import pytest_twisted
 
 from dynamo import __version__
 from tests.support.processes import ROOT, TWISTD, Cluster
-from tests.support.releases import FIRST, RELEASES, unpack
+from tests.support.releases import FIRST, Release, each_release
 
 pytestmark = pytest.mark.live
 
@@ -108,12 +108,12 @@ async def test_a_node_of_the_installed_package_serves_the_console(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@each_release()
 def test_the_package_replaces_that_of_an_earlier_release(
-    tmp_path: Path, wheel: Path, release: str
+    tmp_path: Path, wheel: Path, release: Release
 ) -> None:
     """The first release is the package `dynamo`, which has to be uninstalled first."""
-    old = build_wheel(unpack(release, tmp_path), tmp_path)
+    old = build_wheel(release.unpack(tmp_path), tmp_path)
     run([sys.executable, "-m", "venv", "--without-pip", "env"], tmp_path)
     python = tmp_path / "env" / "bin" / "python"
     run_pip(python, *INSTALL, old)

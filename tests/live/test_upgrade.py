@@ -15,9 +15,10 @@ from typing import Any
 import pytest
 import pytest_twisted
 
+from dynamo.wire.protocol import CONDITIONAL_WRITES
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
-from tests.support.releases import FIRST, RELEASES, unpack
+from tests.support.releases import FIRST, SECOND, Release, each_release
 
 pytestmark = pytest.mark.live
 
@@ -165,7 +166,7 @@ class Upgrade:
         await self.ask(202, name, "POST", "/v1/cluster/leave")
         assert await self.cluster[name].ended(60) == 0
 
-    async def go_back(self, name: str, release: str, code: Path) -> None:
+    async def go_back(self, name: str, release: Release, code: Path) -> None:
         """Give a node its earlier release, as docs/OPERATING.md says."""
         if release != FIRST:
             await self.restart(name, code)
@@ -232,12 +233,12 @@ async def running(
 @pytest.mark.parametrize(
     "secret", [None, pytest.param(SECRET, marks=pytest.mark.long, id="secret")]
 )
-@pytest.mark.parametrize("release", RELEASES)
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_clients_do_not_notice_an_upgrade(
-    tmp_path: Path, release: str, secret: str | None
+    tmp_path: Path, release: Release, secret: str | None
 ) -> None:
-    async with running(tmp_path, unpack(release, tmp_path), secret) as upgrade:
+    async with running(tmp_path, release.unpack(tmp_path), secret) as upgrade:
         before = await upgrade.describe_answers("n1")
         for name in NAMES[:2]:
             await upgrade.restart(name, ROOT)
@@ -251,10 +252,10 @@ async def test_clients_do_not_notice_an_upgrade(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@each_release()
 @pytest_twisted.ensureDeferred
-async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: str) -> None:
-    old = unpack(release, tmp_path)
+async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: Release) -> None:
+    old = release.unpack(tmp_path)
     async with running(tmp_path, old) as upgrade:
         cluster = upgrade.cluster
         await upgrade.restart("n1", ROOT)
@@ -276,7 +277,7 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
 ) -> None:
     """That release does not say in its layouts which members were removed."""
     cluster = Cluster(tmp_path, settings=settings_of())
-    cluster["n2"].code = cluster["n3"].code = unpack(FIRST, tmp_path)
+    cluster["n2"].code = cluster["n3"].code = FIRST.unpack(tmp_path)
     try:
         await cluster.start()
         await cluster.steady()
@@ -293,13 +294,13 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_the_last_old_member_restarts_and_another_goes_back(
-    tmp_path: Path, release: str
+    tmp_path: Path, release: Release
 ) -> None:
     """With a secret, members of the first release are the only ones that talk without TLS."""
-    old = unpack(release, tmp_path)
+    old = release.unpack(tmp_path)
     async with running(tmp_path, old, SECRET) as upgrade:
         for name in NAMES[:3]:
             await upgrade.restart(name, ROOT)
@@ -309,10 +310,10 @@ async def test_the_last_old_member_restarts_and_another_goes_back(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@each_release()
 @pytest_twisted.ensureDeferred
-async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: str) -> None:
-    old = unpack(release, tmp_path)
+async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: Release) -> None:
+    old = release.unpack(tmp_path)
     async with running(tmp_path, old) as upgrade:
         for name in NAMES:
             await upgrade.restart(name, ROOT)
@@ -322,12 +323,12 @@ async def test_the_way_back_keeps_files_with_one_copy(tmp_path: Path, release: s
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
+@each_release(before=CONDITIONAL_WRITES)
 @pytest_twisted.ensureDeferred
 async def test_conditional_writes_wait_for_the_last_upgrade_and_close_the_way_back(
-    tmp_path: Path, release: str
+    tmp_path: Path, release: Release
 ) -> None:
-    old, path = unpack(release, tmp_path), "/v1/buckets/latest/objects/once"
+    old, path = release.unpack(tmp_path), "/v1/buckets/latest/objects/once"
     async with running(tmp_path, old) as upgrade:
         cluster, n4 = upgrade.cluster, upgrade.cluster["n4"]
         for name in NAMES:
@@ -355,15 +356,17 @@ async def test_conditional_writes_wait_for_the_last_upgrade_and_close_the_way_ba
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", [release for release in RELEASES if release != FIRST])
+@each_release(since=SECOND.protocol)
 @pytest_twisted.ensureDeferred
-async def test_versions_and_parts_of_s3_survive_an_upgrade(tmp_path: Path, release: str) -> None:
+async def test_versions_and_parts_of_s3_survive_an_upgrade(
+    tmp_path: Path, release: Release
+) -> None:
     """Each upload begins before a node's upgrade, and ends after it."""
     ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
     own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
     versions: dict[str, bytes] = {}
 
-    async with running(tmp_path, unpack(release, tmp_path), SECRET, own) as upgrade:
+    async with running(tmp_path, release.unpack(tmp_path), SECRET, own) as upgrade:
 
         async def s3(node: str, method: str, path: str, body: bytes = b"") -> Answer:
             url = f"http://127.0.0.1:{ports[node]}/kept{path}"
@@ -397,7 +400,7 @@ async def test_a_member_that_is_down_does_not_count_as_a_release_before_its_own(
     """The cluster has run both old releases. No old member answers any more to say so."""
     cluster = Cluster(tmp_path, settings=settings_of())
     try:
-        for code in (unpack(FIRST, tmp_path), unpack("653158f5", tmp_path)):
+        for code in (FIRST.unpack(tmp_path), SECOND.unpack(tmp_path)):
             for node in cluster.nodes.values():
                 node.code = code
             await cluster.start()

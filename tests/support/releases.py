@@ -1,32 +1,87 @@
-"""The earlier releases, with which this one has to work.
-
-Their code is in tests/live/releases, so that tests need neither git's history nor a network.
-CONTRIBUTING.md says how to add one.
-"""
+"""The earlier releases, with which this one has to work. Their code comes from git's history."""
 
 from __future__ import annotations
 
+import io
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
+import warnings
 from pathlib import Path
 
-ARCHIVES = Path(__file__).parents[1] / "live" / "releases"
-RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in ARCHIVES.glob("*.tar.xz"))
-FIRST = "8391103"
-"""The release that forwards writes, and that has neither S3 nor the command `dynamo`."""
+import attrs
+import pytest
+
+from dynamo.wire.protocol import (
+    CONDITIONAL_WRITES,
+    FORWARDED_WRITES,
+    HOSTS_AND_FEEDS,
+    RESERVED_DOTS,
+)
+from tests.support.processes import ROOT
+
+GIT = ("git", "-C", str(ROOT))
+LEFT_OUT = (":!bench", ":!docs", ":!tests")
 
 
-def unpack(release: str, parent: Path) -> Path:
-    """Return a new folder in `parent` with the code of a release."""
-    folder = parent / release
-    with tarfile.open(ARCHIVES / f"{release}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(folder)
-    found = run_python(folder, "-c", "import dynamo; print(dynamo.__file__)")
-    assert Path(found).is_relative_to(folder)
-    return folder
+@attrs.frozen
+class Release:
+    """A build that people may still run."""
+
+    name: str
+    commit: str
+    protocol: int
+    """The newest version of the protocol that it speaks."""
+
+    def unpack(self, parent: Path) -> Path:
+        """Return a new folder in `parent` with the code of this release."""
+        self._require_commit()
+        packed = subprocess.check_output([*GIT, "archive", self.commit, "--", *LEFT_OUT])
+        folder = parent / self.name
+        with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(folder)
+        found = run_python(folder, "-c", "import dynamo; print(dynamo.__file__)")
+        assert Path(found).is_relative_to(folder)
+        return folder
+
+    def _require_commit(self) -> None:
+        """Without the commit, skip the test and warn. In CI, where nobody reads that, fail it."""
+        why = "git is not installed"
+        if shutil.which("git"):
+            command = [*GIT, "cat-file", "commit", self.commit]
+            found = subprocess.run(command, capture_output=True, text=True, check=False)
+            if found.returncode == 0:
+                return
+            why = found.stderr.strip()
+        message = (
+            f"The upgrade from release {self.name} cannot be tested, because its code is not in "
+            f"git's history here ({why}). Run the tests in a whole clone. `git fetch --unshallow` "
+            "completes a shallow one."
+        )
+        if os.environ.get("CI"):
+            pytest.fail(message, pytrace=False)
+        warnings.warn(message, stacklevel=1)
+        pytest.skip(message)
+
+
+FIRST = Release("first", "839110335754845548dfcc684b11dd8c529b66b0", FORWARDED_WRITES)
+"""The package `dynamo`. It forwards writes, and has neither S3 nor the command `dynamo`."""
+SECOND = Release("0.1.0", "653158f531b010e8cb9e44b300d6642eaf926716", RESERVED_DOTS)
+RELEASES = (
+    FIRST,
+    SECOND,
+    Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a", CONDITIONAL_WRITES),
+    Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e", HOSTS_AND_FEEDS),
+)
+
+
+def each_release(since: int = FIRST.protocol, before: int = sys.maxsize) -> pytest.MarkDecorator:
+    """Run a test with each `release` whose protocol is in this range."""
+    chosen = [release for release in RELEASES if since <= release.protocol < before]
+    return pytest.mark.parametrize("release", chosen, ids=[release.name for release in chosen])
 
 
 def run_python(code: Path, *arguments: str, **environment: str) -> str:

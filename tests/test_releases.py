@@ -1,0 +1,39 @@
+"""Tests that upgrades are tested from every release, or that the run says why they are not."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from dynamo import __version__
+from tests.support.processes import ROOT
+from tests.support.releases import FIRST, RELEASES, Release
+
+MISSING = Release("0.0.1", "1" * 40, FIRST.protocol)
+
+
+def test_upgrades_are_tested_from_each_release_in_the_changelog() -> None:
+    named = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    assert set() < set(named) - {__version__} <= {release.name for release in RELEASES}
+
+
+def test_the_chart_has_the_version_of_the_program() -> None:
+    chart = yaml.safe_load((ROOT / "conf/helm/dynamo/Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == __version__
+
+
+@pytest.mark.parametrize("has_git", [True, False])
+def test_a_checkout_without_the_history_is_told_what_to_do(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_git: bool
+) -> None:
+    if not has_git:
+        monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv("CI", raising=False)
+    with pytest.warns(UserWarning, match="whole clone"), pytest.raises(pytest.skip.Exception):
+        MISSING.unpack(tmp_path)
+    monkeypatch.setenv("CI", "1")
+    with pytest.raises(pytest.fail.Exception, match="git fetch --unshallow"):
+        MISSING.unpack(tmp_path)
