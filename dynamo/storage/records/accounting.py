@@ -109,6 +109,9 @@ class CommitEffects(msgspec.Struct):
     changed: list[RecordChange] = []
     """The same changes, for `dynamo.storage.feeds.logs`."""
 
+    is_pulled: bool = False
+    """True if the job stores what this node has fetched from the other owners of a partition."""
+
     crowded: list[tuple[bytes, bytes, int]] = []
     """Bucket id, key and number of versions of each owned record that has many of them, or had
     before."""
