@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import difflib
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
 from typing import Any, TypeVar
 
 import msgspec
@@ -12,11 +15,15 @@ from dynamo.api.browser_guard import require_json
 from dynamo.api.parameters import NO_PARAMETERS, read_query
 from dynamo.api.server.request import Request
 from dynamo.api.write_headers import read_small, refuse_unheeded
+from dynamo.core.input.text import decode_text, parse_json
+from dynamo.core.input.values import Misread, describe_type, join_path, list_choices, read_values
 from dynamo.errors import BadRequest
 
 BODY_BYTES_MAX = 4096
 SHOWN_CHARS_MAX = 60
 T = TypeVar("T")
+
+_list_fields: Callable[[Any], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)
 
 _PLAIN_CHOICES: dict[type, list[str]] = {
     inspect.StrType: ["a text in double quotes"],
@@ -26,6 +33,7 @@ _PLAIN_CHOICES: dict[type, list[str]] = {
     inspect.NoneType: ["null"],
     inspect.ListType: ["a list"],
     inspect.VarTupleType: ["a list"],
+    inspect.StructType: ["an object"],
 }
 
 
@@ -44,39 +52,70 @@ async def read_json(request: Request, kind: type[T], bytes_max: int = BODY_BYTES
 
 
 def decode_body(data: bytes, kind: type[T], code: str = "bad_body") -> T:
-    """Return the struct in a body. Raise `BadRequest` with this code, and say what is wrong."""
-    data = data or b"{}"
+    """Return the struct in a body. Raise `BadRequest` with this code, and say what is wrong.
+
+    Numbers and truths may be in quotes, and have units (`dynamo.core.input.values`).
+    """
+    with suppress(msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return msgspec.json.decode(data or b"{}", type=kind)
     try:
-        return msgspec.json.decode(data, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise BadRequest(code, _find_mistake(data, kind)) from None
+        sent = read_values(_parse_object(data), describe_type(kind))
+    except Misread as error:
+        raise BadRequest(code, f"{error.path}: {_shown(error.value)} {error}.") from None
+    except ValueError as error:
+        raise BadRequest(code, f"The body is not a JSON object. It {error}.") from None
+    try:
+        return msgspec.convert(sent, kind)
+    except msgspec.ValidationError:
+        raise BadRequest(code, _find_mistake(sent, kind)) from None
 
 
-def _find_mistake(data: bytes, kind: type[Any]) -> str:
-    """Return a sentence about the first mistake in a body that cannot be decoded."""
+def _parse_object(data: bytes) -> dict[str, Any]:
+    """Return the object in a body, or raise `ValueError`."""
+    text = decode_text(data).strip() or "{}"
+    if not isinstance(parse_json(text), dict):
+        raise ValueError('has no fields; write it like {"field": "text"}')
     try:
-        sent = msgspec.json.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        sent = None
-    if not isinstance(sent, dict):
-        return (
-            'The body is not a JSON object in UTF-8. Write it like {"field": "text"}, with '
-            "straight double quotes. In a shell, put single quotes around all of it."
-        )
-    fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
+        # Python's own parser finds the line of a mistake, but it takes more than JSON.
+        return msgspec.json.decode(text, type=dict[str, Any])
+    except (msgspec.MsgspecError, RecursionError):
+        raise ValueError("has a number or a character that JSON lacks; correct it") from None
+
+
+def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
+    """Return a sentence about the first mistake in a value that does not fit its type."""
+    kind = describe_type(annotation)
+    for choice, _ in list_choices(kind):
+        if isinstance(sent, dict) and isinstance(choice, inspect.StructType):
+            if mistake := _find_in_fields(sent, choice.cls, path):
+                return mistake
+        elif isinstance(sent, list) and isinstance(choice, inspect.CollectionType):
+            item = choice.item_type
+            for index, each in enumerate(sent):
+                if not (isinstance(each, dict) and isinstance(item, inspect.StructType)):
+                    break
+                if mistake := _find_in_fields(each, item.cls, f"{path}[{index}]"):
+                    return mistake
+    return f"{path or 'The body'} cannot be {_shown(sent)}. Give {_describe(kind)}."
+
+
+def _find_in_fields(sent: dict[str, Any], struct: type[Any], path: str) -> str:
+    """Return a sentence about the first mistake in an object, or ""."""
+    fields = {field.encode_name: field for field in _list_fields(struct)}
     for name, value in sent.items():
         if name not in fields:
             close = difflib.get_close_matches(name.lower(), fields, 1)
             advice = f"Did you mean {close[0]}?" if close else f"These exist: {', '.join(fields)}."
-            return f"There is no field {_shown(name)}. {advice}"
+            return f"There is no field {_shown(join_path(path, name))}. {advice}"
         try:
             msgspec.convert(value, fields[name].type)
         except msgspec.ValidationError:
-            return f"{name} cannot be {_shown(value)}. Give {_describe(fields[name].type)}."
+            return _find_mistake(value, fields[name].type, join_path(path, name))
     for name, field in fields.items():
         if field.required and name not in sent:
-            return f"The field {name} is missing. Give {_describe(field.type)}."
-    return "A field is given twice, or a number is too large."
+            wanted = _describe(describe_type(field.type))
+            return f"The field {join_path(path, name)} is missing. Give {wanted}."
+    return ""
 
 
 def _shown(value: object) -> str:
@@ -86,9 +125,9 @@ def _shown(value: object) -> str:
     return text if len(text) <= SHOWN_CHARS_MAX else f"{text[:SHOWN_CHARS_MAX]}..."
 
 
-def _describe(annotation: Any) -> str:
+def _describe(kind: inspect.Type) -> str:
     """Return the values that a field can have, in words."""
-    *others, last = _choices(inspect.type_info(annotation))
+    *others, last = _choices(kind)
     return f"{', '.join(others)} or {last}" if others else last
 
 
@@ -96,6 +135,8 @@ def _choices(kind: inspect.Type) -> list[str]:
     match kind:
         case inspect.Metadata(extra_json_schema={"description": text}):
             return [text]
+        case inspect.Metadata():
+            return _choices(kind.type)
         case inspect.UnionType():
             return [choice for each in kind.types for choice in _choices(each)]
         case inspect.LiteralType():

@@ -1,69 +1,64 @@
-"""Sizes and lengths of time as people write them, such as 100GB or 90d."""
+"""The types of options that take a quantity. `dynamo.core.input.quantities` reads them."""
 
 from __future__ import annotations
 
-import re
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import click
 
+from dynamo.core.input import quantities
+
 SECONDS_MAX = 1000 * 366 * 86400
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
-_BYTES = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9, "T": 10**12, "P": 10**15}
 
 
-class Duration(click.ParamType):  # type: ignore[type-arg]
-    """A length of time, such as 30m, 12h, 90d or 2w. The value is in seconds."""
+class Quantity(click.ParamType):  # type: ignore[type-arg]
+    """A value that `read` finds in a text, or else one of some words."""
 
-    name = "time"
+    def __init__(self, name: str, read: Callable[[str], object], *words: str) -> None:
+        self.name, self._read, self._words = name, read, words
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> int:
-        if isinstance(value, int):
+    def or_word(self, *words: str) -> Quantity:
+        """Return the type that also takes these words."""
+        return Quantity(self.name, self._read, *words)
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
+        if not isinstance(value, str):
             return value
-        match = re.fullmatch(r"([1-9][0-9]{0,5})([smhdw])", str(value))
-        if match is None:
-            self.fail(f"{value!r} is no length of time. Write it like 30m, 12h, 90d or 2w.")
-        if int(match[1]) * _SECONDS[match[2]] > SECONDS_MAX:
-            self.fail(f"{value} is more than a thousand years. Give a shorter time.")
-        return int(match[1]) * _SECONDS[match[2]]
+        if (word := value.strip().lower()) in self._words:
+            return word
+        try:
+            return self._read(value)
+        except ValueError as error:
+            others = "".join(f", or {word}" for word in self._words)
+            self.fail(f"{value!r} {error}{others}.", param, ctx)
 
 
-class Size(click.ParamType):  # type: ignore[type-arg]
-    """A number of bytes, such as 500MB or 1.5TB."""
-
-    name = "size"
-
-    def convert(self, value: Any, param: Any, ctx: Any) -> int:
-        if isinstance(value, int):
-            return value
-        match = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,3})?) ?([kMGTP]?)B?", str(value))
-        if match is None:
-            self.fail(f"{value!r} is no size. Write it like 500MB or 1.5TB.")
-        return round(float(match[1]) * _BYTES[match[2]])
+def _read_duration(text: str) -> int:
+    seconds = quantities.read_duration(text)
+    if seconds < 1:
+        raise ValueError("is less than a second; give a longer time")
+    if seconds > SECONDS_MAX:
+        raise ValueError("is more than a thousand years; give a shorter time")
+    return round(seconds)
 
 
-class Count(click.ParamType):  # type: ignore[type-arg]
-    """A number of copies."""
-
-    name = "count"
-
-    def convert(self, value: Any, param: Any, ctx: Any) -> int:
-        if not re.fullmatch(r"0*[1-9][0-9]{0,8}", str(value)):
-            self.fail(f"{value!r} is no number of copies. Write a whole number, such as 3.")
-        return int(value)
+def _read_timeout(text: str) -> float:
+    return float(text) if text.lower() in ("inf", "infinity") else quantities.read_seconds(text)
 
 
-class Seconds(click.ParamType):  # type: ignore[type-arg]
-    """A number of seconds, or a length of time with its unit."""
-
-    name = "seconds"
-
-    def convert(self, value: Any, param: Any, ctx: Any) -> float:
-        with suppress(ValueError):
-            if float(value) >= 0:
-                return float(value)
-        return DURATION.convert(value, param, ctx)
+def _read_count(text: str) -> int:
+    with suppress(quantities.NoQuantity):
+        if (count := quantities.read_whole(text)) >= 1:
+            return count
+    raise ValueError("is no number of copies; write it like 3")
 
 
-DURATION, SIZE, COUNT, SECONDS = Duration(), Size(), Count(), Seconds()
+SIZE = Quantity("size", quantities.read_size)
+RATE = Quantity("rate", quantities.read_rate)
+COUNT = Quantity("count", _read_count)
+DURATION = Quantity("time", _read_duration)
+"""Whole seconds. The text must have a unit."""
+
+SECONDS = Quantity("seconds", _read_timeout)

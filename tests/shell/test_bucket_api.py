@@ -42,11 +42,11 @@ def test_a_request_keeps_what_it_does_not_name():
 def test_errors_in_a_body_name_the_field_the_value_and_the_remedy():
     s3 = S3Cluster(1)
     for method, path, body, says in (
-        ("PUT", "buckets/b", b'{"n": "3"}', 'n cannot be "3". Give a whole number from 1 to 1024'),
+        ("PUT", "buckets/b", b'{"n": "x"}', 'n cannot be "x". Give a whole number from 1 to 1024'),
         ("PUT", "buckets/b", b'{"conflict": 1}', 'no field "conflict". Did you mean conflicts?'),
         ("PUT", "buckets/b", b"{n: 3}", "not a JSON object"),
         ("PUT", "buckets/b", b"[" * 4000, "not a JSON object"),
-        ("POST", "keys", b'{"create_buckets": "yes"}', "Give true or false."),
+        ("POST", "keys", b'{"create_buckets": "maybe"}', "Give true or false."),
         ("POST", "links", b'{"key": "k"}', "The field bucket is missing."),
         ("POST", "links", b'{"seconds": 2592000}', "at most 7 days"),
     ):

@@ -108,7 +108,7 @@ def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:
         b'{"n":-1}',
         b'{"n":1.5}',
         b'{"n":true}',
-        b'{"n":"3"}',
+        b'{"n":"three"}',
         b'{"n":99999}',
         b'{"r":"all"}',
         b'{"w":0}',

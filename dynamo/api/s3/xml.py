@@ -133,8 +133,8 @@ def parse(
         raise S3Error(400, error, "The body has too many elements.")
     try:
         found = read_tree(data)
-    except ValueError:
-        raise S3Error(400, error, "The body is not valid XML.") from None
+    except ValueError as why:
+        raise S3Error(400, error, f"The body is not valid XML. It {why}.") from None
     if found.tag != root:
         raise S3Error(400, error, f"The body must be a {root} element.")
     return found

@@ -27,57 +27,47 @@ UNSET = (DEFAULT, "no", "none")
 """The words that take a property away."""
 
 
-class Word(click.ParamType):  # type: ignore[type-arg]
-    """A value of another type, or one of some words."""
-
-    def __init__(self, other: click.ParamType, *words: str) -> None:  # type: ignore[type-arg]
-        self.other, self.words, self.name = other, words, other.name
-
-    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
-        return value if value in self.words else self.other.convert(value, param, ctx)
-
-
 def with_properties(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Give a verb an option for each property of a bucket."""
     for option in (
         click.option(
             "--max",
             "max_bytes",
-            type=Word(SIZE, "none"),
+            type=SIZE.or_word("none"),
             metavar="SIZE",
             help="Refuse more files when all together have this size, such as 100GB. "
             "`none` removes the limit.",
         ),
         click.option(
             "--public",
-            type=click.Choice(["no", "read", "list"]),
+            type=click.Choice(["no", "read", "list"], case_sensitive=False),
             help="Let everybody read the files, or also list them, without an access key.",
         ),
         click.option(
             "--quorum",
-            type=click.Choice(["sloppy", "strict", DEFAULT]),
+            type=click.Choice(["sloppy", "strict", DEFAULT], case_sensitive=False),
             help="If an owner is away, may other nodes take its place?",
         ),
         click.option(
             "--conflicts",
-            type=click.Choice(["siblings", "latest"]),
+            type=click.Choice(["siblings", "latest"], case_sensitive=False),
             help="Of concurrent versions, keep all or only the newest.",
         ),
         click.option(
             "--w",
-            type=Word(COUNT, "quorum", DEFAULT),
+            type=COUNT.or_word("quorum", DEFAULT),
             metavar="COUNT",
             help="Copies that must be on disk before a write succeeds, or `quorum`, or `default`.",
         ),
         click.option(
             "--r",
-            type=Word(COUNT, "quorum", DEFAULT),
+            type=COUNT.or_word("quorum", DEFAULT),
             metavar="COUNT",
             help="Copies that must answer a read, or `quorum`, or `default`.",
         ),
         click.option(
             "--n",
-            type=Word(COUNT, DEFAULT),
+            type=COUNT.or_word(DEFAULT),
             metavar="COUNT",
             help="Copies of each file. `default` stands for the cluster's setting.",
         ),
@@ -91,14 +81,14 @@ def with_versioning(verb: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option(
             "--keep-old",
-            type=Word(DURATION, "always"),
+            type=DURATION.or_word("always"),
             metavar="TIME",
             help="Remove old versions so long after they were replaced or deleted, such as 30d. "
             "`always` keeps them.",
         ),
         click.option(
             "--versioning",
-            type=click.Choice(["on", "off"]),
+            type=click.Choice(["on", "off"], case_sensitive=False),
             help="Keep the old version when a file is replaced or deleted. `off` removes none.",
         ),
     ):

@@ -14,7 +14,6 @@ maintained library evaluates such policies outside AWS.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 
@@ -29,6 +28,7 @@ from dynamo.core.access.policy_conditions import (
     read_texts,
 )
 from dynamo.core.access.s3_actions import ACTIONS, NOT_OFFERED
+from dynamo.core.input.text import parse_json
 
 POLICY_BYTES_MAX = 20 * 1024
 
@@ -170,9 +170,9 @@ def parse_policy(text: str, bucket: str) -> Policy:
     if text.count("*") > STARS_MAX:
         raise PolicyError(f"A policy has at most {STARS_MAX} characters *.")
     try:
-        document = json.loads(text, object_pairs_hook=_without_repeats)
-    except (ValueError, RecursionError):
-        raise PolicyError("The policy is not valid JSON.") from None
+        document = parse_json(text, _without_repeats)
+    except ValueError as error:
+        raise PolicyError(f"The policy is not valid JSON. It {error}.") from None
     if not isinstance(document, dict):
         raise PolicyError("The policy must be a JSON object.")
     _refuse_others(document, ("Version", "Id", "Statement"))

@@ -23,6 +23,7 @@ from dynamo.core.access.bucket_rules import (
     rules_of,
     rules_with,
 )
+from dynamo.core.input.text import BadText, decode_text
 from dynamo.core.versions.bucket import BucketProperties
 
 _BODY_BYTES_MAX = 64 * 1024
@@ -46,17 +47,14 @@ async def get_policy(store: S3Store, call: S3Call) -> Answer:
 async def put_policy(store: S3Store, call: S3Call) -> Answer:
     """Replace the policy of a bucket. A policy that is not fully understood is refused."""
     call.request.access.require("PutBucketPolicy", call.bucket)
-    data = await read_document(store, call, _BODY_BYTES_MAX)
-    if len(data) > POLICY_BYTES_MAX:
-        raise S3Error(
-            400,
-            "MalformedPolicy",
-            f"A policy has at most {POLICY_BYTES_MAX} bytes, not {len(data)}.",
-        )
     try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        raise S3Error(400, "MalformedPolicy", "The policy is not valid UTF-8.") from None
+        text = decode_text(await read_document(store, call, _BODY_BYTES_MAX))
+    except BadText as error:
+        raise S3Error(400, "MalformedPolicy", f"The policy {error}.") from None
+    if (size := len(text.encode())) > POLICY_BYTES_MAX:
+        raise S3Error(
+            400, "MalformedPolicy", f"A policy has at most {POLICY_BYTES_MAX} bytes, not {size}."
+        )
     policy = parse_policy(text, call.bucket)
     if any(each.effect == "allow" and each.principals.is_negated for each in policy.statements):
         raise S3Error(

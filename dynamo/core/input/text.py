@@ -1,0 +1,86 @@
+"""The text in a file or a body, however an editor or a shell has saved it.
+
+Notepad may put a byte order mark in front of UTF-8, and `>` in Windows PowerShell writes UTF-16.
+"""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+from collections.abc import Callable
+from typing import Any
+
+MARK = "\ufeff"
+"""The byte order mark."""
+
+_ENCODINGS = (
+    (re.escape(codecs.BOM_UTF32_LE), "utf-32-le"),
+    (re.escape(codecs.BOM_UTF32_BE), "utf-32-be"),
+    (re.escape(codecs.BOM_UTF16_LE) + rb"|[\t-~]\0[\t-~]\0", "utf-16-le"),
+    (re.escape(codecs.BOM_UTF16_BE) + rb"|\0[\t-~]\0[\t-~]", "utf-16-be"),
+)
+"""The first bytes of a text in each encoding but UTF-8."""
+
+_JSON_MISTAKES = (
+    (r"[“”„‘’«»]", "has curly quotes; use straight double quotes"),
+    (r"'", "has single quotes; use double quotes"),
+    (r"//|/\*|#", "has a comment; leave it out"),
+    (r",\s*[]}]", "has a comma after the last entry; leave it out"),
+    (r"[\u00a0\u2000-\u200b\u202f\u3000\ufeff]", "has a special blank; type its spaces again"),
+    (r"\$\{?[A-Za-z_]", "has a variable that nothing has replaced; write its value"),
+    (r"(True|False|None)\b", "has a word of Python; write true, false or null"),
+    (r"\\", "has a backslash; leave it out, or in a text write two"),
+    (r"\s*\Z", "ends too early; close all quotes and brackets"),
+    (r"\w", "has a word without double quotes; in a shell, put single quotes around all of it"),
+)
+"""Patterns for the place at which a text stops being JSON, each with the mistake and its remedy."""
+
+
+class BadText(ValueError):
+    """A text that cannot be read from some line on."""
+
+    def __init__(self, line: int, why: str) -> None:
+        """`line` counts from 1."""
+        super().__init__(why.replace(";", f" in line {line};", 1))
+        self.line, self.why = line, why
+
+
+def decode_text(data: bytes) -> str:
+    """Return the text in UTF-8, UTF-16 or UTF-32, without its mark. Raise `BadText` for others."""
+    encoding = next((name for start, name in _ENCODINGS if re.match(start, data)), "utf-8")
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        text = data[: error.start].decode(encoding, "replace") + "\0"
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        raise BadText(line, "is not UTF-8; save it as UTF-8")
+    return text.lstrip(MARK)
+
+
+def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = dict) -> Any:
+    """Return the value in a JSON text. Raise `ValueError` with the mistake, if it has one."""
+    try:
+        return json.loads(text, object_pairs_hook=make_object)
+    except json.JSONDecodeError as error:
+        raise BadText(error.lineno, _find_mistake(text, error)) from None
+    except RecursionError:
+        raise ValueError("has too many brackets inside each other; leave some out") from None
+    except ValueError:
+        raise ValueError("has a number that is too long; shorten it") from None
+
+
+def _find_mistake(text: str, error: json.JSONDecodeError) -> str:
+    # Pythons before 3.13 only stop at the bracket behind a comma too many.
+    before = text[: error.pos].rstrip()
+    is_after_comma = before.endswith(",") and text.startswith(("]", "}"), error.pos)
+    rest = text[len(before) - 1 if is_after_comma else error.pos :]
+    if error.msg.startswith(("Unterminated", "Invalid control")):
+        return "has a quote that does not end; add the second one"
+    if error.msg.startswith("Extra"):
+        return "goes on after its end; send one object"
+    if "delimiter" in error.msg and rest.startswith(('"', "{", "[")):
+        return "lacks a comma or a colon; add it"
+    mistakes = (why for pattern, why in _JSON_MISTAKES if re.match(pattern, rest))
+    return next(mistakes, 'has a sign that does not belong there; write it like {"field": "text"}')
