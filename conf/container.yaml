@@ -5,3 +5,5 @@
 
 node: {data_dir: /data}
 listen: {api: "0.0.0.0:8001", cluster: "0.0.0.0:7001", s3: "0.0.0.0:9001"}
+# A container that is told to stop still serves for a while, so that its clients can move to others.
+limits: {shutdown_delay: 5}

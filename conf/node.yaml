@@ -107,6 +107,8 @@ limits:
   max_object_bytes: 5368709120  # largest body, here 5 GiB; a larger one is refused (status 413)
                            # S3 clients can join larger objects from several parts, up to 419 GB.
   request_timeout: 10.0    # seconds until a request fails, unless it sets a timeout of its own
+  shutdown_delay: 0.0      # seconds for which a node that is told to stop still serves, while /readyz
+                           # says 503. Give a load balancer this time to take the node out.
   shutdown_grace: 10.0     # seconds that running requests have to finish when the node is stopped
   background_latency: 0.05 # seconds; background work slows down if 1 % of requests take longer
                            # It also does if they take 1.5 times as long as they usually do without

@@ -300,6 +300,9 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     request_timeout: float = 10.0
     """Time until a request fails, unless it sets a timeout of its own."""
 
+    shutdown_delay: float = 0.0
+    """Time for which a node that is told to stop still serves, while its clients move to others."""
+
     shutdown_grace: float = 10.0
     """Time that running requests have to finish when the node is stopped."""
 

@@ -189,6 +189,9 @@ RULES: dict[str, Rule] = {
         "a whole number of bytes of 1 or more", "e.g. 5368709120", lambda value: value >= 1
     ),
     "limits.request_timeout": Rule(_SECONDS, "e.g. 10.0", _positive),
+    "limits.shutdown_delay": Rule(
+        "a number of seconds of 0 or more", "e.g. 5.0", lambda value: 0 <= value < math.inf
+    ),
     "limits.shutdown_grace": Rule(
         "a number of seconds of 0 or more", "e.g. 10.0", lambda value: 0 <= value < math.inf
     ),
