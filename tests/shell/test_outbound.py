@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import gzip
 from ipaddress import ip_address
+from urllib.parse import quote
 
 import pytest
+from treq.client import HTTPClient
 from twisted.internet.address import IPv4Address
+from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.core.delivery.addresses import can_reach, parse_url, read_ip
-from dynamo.delivery.outbound import ANSWER_BYTES_MAX, LOOK_S, TIMEOUT_S, Outbound
+from dynamo.delivery.outbound import ANSWER_BYTES_MAX, TIMEOUT_S, Outbound
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.sim.world.reactor import MachineNames
 from tests.support.cluster import GossipCluster, body_of
@@ -79,7 +83,7 @@ def test_a_target_without_an_answer_is_left(scene: Scene, first, again, every_s,
     began = scene.time.schedule.now
     with pytest.raises(DeliveryFailed, match=why):
         scene.ask()
-    assert scene.time.schedule.now - began <= TIMEOUT_S + 2 * LOOK_S
+    assert scene.time.schedule.now - began <= TIMEOUT_S + 0.1
     scene.time.until(lambda: not scene.receiver.open, "the connection is closed", 2)
 
 
@@ -109,6 +113,80 @@ def test_a_long_body_is_read_only_as_fast_as_the_target_takes_it(scene: Scene) -
     with pytest.raises(DeliveryFailed, match="No answer"):
         scene.ask(b"PUT", pieces(1000), length=1000 * len(piece))
     assert len(taken) < 30
+
+
+def test_treq_sends_a_path_byte_for_byte(scene: Scene, monkeypatch) -> None:
+    calls, request = [], HTTPClient.request
+    monkeypatch.setattr(HTTPClient, "request", lambda *a, **k: calls.append(1) or request(*a, **k))
+    every = quote("".join(map(chr, range(300))))
+    paths = ["/b/a/../c/./", "//b//", "/b/%2F%3b;x?a=&b=%20%2B+&c", f"/{every}?k={every}"]
+    for path in paths:
+        scene.time.run(scene.client.request(b"GET", path.encode(), {}))
+    assert [posted.path.decode() for posted in scene.receiver.posted] == paths
+    assert len(calls) == len(paths)
+
+
+@pytest.mark.parametrize("host", ["my_receiver", "ab--c", f"[::ffff:{IP}]"])
+def test_a_host_that_treq_would_refuse_is_called(scene: Scene, host: str) -> None:
+    scene.time.network.names[host] = IP
+    scene.client = scene.outbound.make_client(f"http://{host}:{PORT}/")
+    assert scene.ask().status == 200
+    assert scene.receiver.posted[0].headers[b"host"] == f"{host}:{PORT}".encode()
+
+
+def test_gzip_cookies_and_redirects_are_left_alone(scene: Scene) -> None:
+    packed = gzip.compress(bytes(10_000_000))
+    head = b"HTTP/1.1 307 X\r\nLocation: /other\r\nSet-Cookie: a=\xff\r\nContent-Encoding: gzip"
+    scene.answer_with(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(packed), packed))
+    for _ in range(2):
+        status, headers, body, is_cut = scene.ask(b"GET", b"")
+        assert (status, headers[b"content-encoding"], body, is_cut) == (307, b"gzip", packed, False)
+    _, second = scene.receiver.posted
+    assert second.headers.keys() == {b"host", b"accept-encoding", b"x-dynamo-delivery"}
+    assert second.headers[b"accept-encoding"] == b"identity"
+
+
+def test_a_refusal_in_the_middle_of_an_upload_is_read(scene: Scene) -> None:
+    scene.ask()
+    far = scene.receiver.posted[0].transport
+    far.pauseProducing()
+    scene.receiver.reactor.callLater(1, far.write, b"HTTP/1.1 403 X\r\nContent-Length: 2\r\n\r\n")
+    scene.receiver.reactor.callLater(2, far.write, b"no")
+    assert scene.ask(b"PUT", bytes(20_000_000))[::2] == (403, b"no")
+    assert scene.ask().status == 200
+
+
+def test_the_error_of_a_body_is_passed_on_and_its_time_does_not_count(scene: Scene) -> None:
+    async def pieces():
+        yield b"a"
+        slow = Deferred()
+        scene.time.clock.callLater(5 * TIMEOUT_S, slow.callback, None)
+        await slow
+        raise KeyError("gone")
+
+    with pytest.raises(KeyError, match="gone"):
+        scene.ask(b"PUT", pieces(), length=2)
+    scene.time.until(lambda: not scene.receiver.open, "the connection is closed", 2)
+
+
+@pytest.mark.parametrize("after_s", [0, 1])
+@pytest.mark.parametrize("error", [CancelledError, DeliveryFailed])
+def test_a_request_ends_with_its_caller_or_its_node(scene: Scene, after_s, error) -> None:
+    scene.receiver.answer, failures = lambda posted: None, []
+    asking = Deferred.fromCoroutine(scene.client.request(b"PUT", b"/", {}, b"x"))
+    asking.addErrback(failures.append)
+    if after_s:
+        scene.time.pass_time(after_s)
+    asking.cancel() if error is CancelledError else scene.outbound.close()
+    scene.time.pass_time(1)
+    assert ([each.type for each in failures], scene.receiver.open) == ([error], 0)
+
+
+def test_a_connection_with_bytes_that_nobody_asked_for_is_not_used(scene: Scene) -> None:
+    scene.ask()
+    scene.receiver.posted[0].transport.write(b"HTTP/1.1 408 X\r\n\r\n")
+    scene.time.pass_time(1)
+    assert (scene.ask().status, scene.receiver.connections) == (200, 2)
 
 
 def test_a_header_cannot_add_another(scene: Scene) -> None:

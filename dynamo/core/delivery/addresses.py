@@ -13,7 +13,7 @@ DELIVERY_HEADER = b"x-dynamo-delivery"
 """The header by which a node knows that a request comes from a webhook or a mirror."""
 
 _PORTS = {"http": 80, "https": 443}
-_AS_IT_IS = "/?%:@!$&'()*+,;=[]"
+_AS_IT_IS = "/?%:@!$&'()*+,;="
 
 
 class TargetUrl(NamedTuple):
@@ -26,10 +26,14 @@ class TargetUrl(NamedTuple):
     """The path and the query as a request has them. It begins with a slash."""
 
     @property
+    def host_and_port(self) -> str:
+        """Both, even if the port is the usual one."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
     def authority(self) -> str:
         """The value of the header `Host`."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return host if self.port == _PORTS[self.scheme] else f"{host}:{self.port}"
+        return self.host_and_port.removesuffix(f":{_PORTS[self.scheme]}")
 
     @property
     def origin(self) -> str:

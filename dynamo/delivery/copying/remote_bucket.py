@@ -27,7 +27,7 @@ from dynamo.core.access.signature_v4 import (
     signing_key,
 )
 from dynamo.core.delivery.mirrors import Remote
-from dynamo.delivery.connection import TargetAnswer
+from dynamo.delivery.exchange import TargetAnswer
 from dynamo.delivery.outbound import TargetClient
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.wire.xml_tree import read_tree

@@ -18,7 +18,6 @@ from dynamo.core.versions.file_versions import NULL
 from dynamo.core.versions.metadata import HTTP_MARK, shown_meta
 from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
-from dynamo.delivery.connection import TargetAnswer
 from dynamo.delivery.copying.originals import Original, Originals
 from dynamo.delivery.copying.probing import ENCRYPTION, StoreProber
 from dynamo.delivery.copying.remote_bucket import (
@@ -33,6 +32,7 @@ from dynamo.delivery.copying.remote_bucket import (
     read_payload,
     xml_in,
 )
+from dynamo.delivery.exchange import TargetAnswer
 from dynamo.delivery.targets import DeliveryFailed
 
 META = b"x-amz-meta-"
