@@ -18,13 +18,15 @@ setup(
     license="MIT",
     packages=[*find_packages(include=["dynamo", "dynamo.*"]), "twisted.plugins"],
     package_data={"dynamo": ["py.typed", "console/*", "console/vendor/*"]},
-    entry_points={"console_scripts": ["dynamo=dynamo.cli:main"]},
+    # pipx and uv put only this package's commands on the PATH, so it names that of Twisted too.
+    entry_points={
+        "console_scripts": ["dynamo=dynamo.cli:main", "twistd=twisted.scripts.twistd:run"]
+    },
     python_requires=">=3.11",
-    # An upper bound is the next release that may change names which the node uses. Libraries for
-    # certificates have none, so that their security fixes can always be installed.
+    # An upper bound is the next release that may change names which the node uses. Twisted and
+    # the libraries for certificates have none, so that their security fixes can be installed.
     install_requires=[
-        # The node uses private names of Twisted, which any release may change.
-        "twisted>=24.10,<26.11",
+        "twisted>=25.5",
         "klein>=24.8,<25",
         "werkzeug>=3.0.6,<4",
         "treq>=26.7,<27",

@@ -1,19 +1,23 @@
 """Finds functions that block the reactor for too long.
 
 The reactor runs one function at a time. While one of them runs, all clients, peers and timers wait.
-Each function that takes longer than `LIMIT_S` is counted by its name in the metric
-`dynamo_long_turns_total`. One that takes longer than `LOGGED_S` is logged, at most once a minute.
+The functions by which work enters a node are `timed`. Each call that takes longer than `LIMIT_S` is
+counted by its name in the metric `dynamo_long_turns_total`. One that takes longer than `LOGGED_S`
+is logged, at most once a minute.
+
+The watch belongs to the process, as the reactor does. In the simulator nobody starts it.
 """
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
-from typing import Any
+from functools import wraps
+from typing import ParamSpec
 
 from dynamo.log import make_logger
+
+P = ParamSpec("P")
 
 LIMIT_S = 0.010
 LOGGED_S = 0.1
@@ -24,62 +28,31 @@ NAMES_MAX = 100
 """Names that are counted. Further ones are counted together as "others"."""
 
 log = make_logger()
-counts: Counter[str] = Counter()
-"""The number of long turns since the process started, by the name of what ran."""
-_label = [""]
-
-
-def running(name: str) -> None:
-    """Set the name under which the present turn is counted, if the function's name says too
-    little."""
-    _label[0] = name
 
 
 class TurnWatch:
-    """A stopwatch for every turn of `reactor`. `seconds` is a monotonic clock."""
+    """A stopwatch for the turns of the reactor."""
 
-    def __init__(self, reactor: Any, seconds: Callable[[], float] = time.perf_counter) -> None:
-        self._reactor = reactor
-        self._seconds = seconds
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        """The number of long turns, by the name of what ran."""
+        self.seconds: Callable[[], float] | None = None
+        """A monotonic clock, None before the start."""
+        self.name = ""
+        """The name of the present turn, "" outside of a timed function."""
         self._log_from = 0.0
         self._unlogged = 0
 
-    def start(self) -> None:
-        """Begin to measure."""
-        # Twisted has no hook for this, so two of the reactor's methods are wrapped.
-        reactor, seconds, note = self._reactor, self._seconds, self._note
-        run_calls = reactor.runUntilCurrent
+    def start(self, seconds: Callable[[], float]) -> None:
+        """Begin to measure, with a monotonic clock."""
+        self.seconds = seconds
 
-        def timed_calls() -> None:
-            due = (*reactor.threadCallQueue[:1], *reactor._pendingTimedCalls[:1])
-            _label[0] = ""
-            began = seconds()
-            run_calls()
-            took = seconds() - began
-            if took > LIMIT_S:
-                note(_label[0] or _name_of_call(due), took)
-
-        reactor.runUntilCurrent = timed_calls
-        if not hasattr(reactor, "_doReadOrWrite"):
+    def end_turn(self, began: float, now: float) -> None:
+        """Count the present turn if it was long."""
+        name, self.name, took, counts = self.name, "", now - began, self.counts
+        if took <= LIMIT_S:
             return
-        read_or_write = reactor._doReadOrWrite
-
-        def timed_socket(selectable: Any, *arguments: Any) -> None:
-            _label[0] = ""
-            began = seconds()
-            read_or_write(selectable, *arguments)
-            took = seconds() - began
-            if took > LIMIT_S:
-                what = getattr(selectable, "protocol", None) or selectable
-                note(_label[0] or type(what).__name__, took)
-
-        reactor._doReadOrWrite = timed_socket
-        if type(reactor).__name__ == "EPollReactor":
-            reactor.doIteration = partial(_poll, reactor)
-
-    def _note(self, name: str, took: float) -> None:
         counts[name if name in counts or len(counts) < NAMES_MAX else "others"] += 1
-        now = self._seconds()
         if now < self._log_from or took < LOGGED_S:
             self._unlogged += 1
             return
@@ -94,27 +67,27 @@ class TurnWatch:
         self._unlogged = 0
 
 
-def _poll(reactor: Any, timeout: float | None) -> None:
-    """Wait for sockets and serve them, as `EPollReactor.doPoll` does.
-
-    That method also builds a context for Twisted's old log around each event. This node's log does
-    not use it, and it takes a twentieth of the time of a small request.
-    """
-    sockets = reactor._selectables
-    events = reactor._poller.poll(timeout, len(sockets))
-    for ready, number, event in [(sockets.get(n), n, event) for n, event in events]:
-        # An earlier event may have closed the socket, and a new one may have got its number.
-        if ready is not None and sockets.get(number) is ready:
-            reactor._doReadOrWrite(ready, number, event)
+watch = TurnWatch()
 
 
-def _name_of_call(due: tuple[Any, ...]) -> str:
-    """Return the name of the first function in `due`. Its items are calls from threads, which are
-    tuples, and timers."""
-    for call in due:
-        # A timer that has run, or was cancelled, may have no function any more.
-        function = call[0] if isinstance(call, tuple) else getattr(call, "func", None)
-        if function is not None:
-            function = getattr(function, "func", function)  # of a partial
-            return str(getattr(function, "__qualname__", type(function).__name__))
-    return "timers"
+def timed(function: Callable[P, None]) -> Callable[P, None]:
+    """Let `watch` measure each call of a function, unless another timed function makes it."""
+
+    @wraps(function)
+    def timed_call(*arguments: P.args, **named: P.kwargs) -> None:
+        seconds = watch.seconds
+        if seconds is None or watch.name:
+            return function(*arguments, **named)
+        watch.name, began = function.__qualname__, seconds()
+        try:
+            return function(*arguments, **named)
+        finally:
+            watch.end_turn(began, seconds())
+
+    return timed_call
+
+
+def running(name: str) -> None:
+    """Give the present turn a name that says more than that of the timed function."""
+    if watch.name:
+        watch.name = name

@@ -25,7 +25,7 @@ from twisted.logger import ILogObserver, globalLogPublisher
 from twisted.python import usage
 from twisted.python.components import Componentized
 
-from dynamo import log
+from dynamo import log, long_turns
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
 from dynamo.config.environment import locate
@@ -34,7 +34,6 @@ from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.core.problems.snapshot import Problem
 from dynamo.errors import DynamoError
 from dynamo.host.directories import find_used
-from dynamo.long_turns import TurnWatch
 from dynamo.process.real_node import (
     NODE_CLOCK,
     collect_rarely,
@@ -106,14 +105,13 @@ class NodeService(MultiService):
         observer: ILogObserver | None,
         heed: Callable[[], None],
         twistd: dict[str, Any],
-        turns: TurnWatch,
         manager: ServiceManager,
         restarter: Restarter,
     ) -> None:
         """`observer` writes the log, or is None if twistd does. `heed` installs the signal
         handlers. `twistd` has twistd's own options."""
         super().__init__()
-        self._turns, self._manager = turns, manager
+        self._manager = manager
         self._node, self._restarter = node, restarter
         self._stopping: Deferred[Any] | None = None
         self._twistd = twistd
@@ -129,7 +127,7 @@ class NodeService(MultiService):
     def startService(self) -> None:
         self._heed()
         self._restarter.heed_fatal_signals()
-        self._turns.start()
+        long_turns.watch.start(NODE_CLOCK)
         try:
             super().startService()
         except SystemExit as refused:
@@ -270,8 +268,7 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
     heed = partial(_heed, reactor, reopen, heed_requests)
     manager = _manager(lambda: node.self_check.why_not_ready(), reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
-    turns = TurnWatch(reactor)
-    service: NodeService = NodeService(node, observer, heed, twistd, turns, manager, restarter)
+    service: NodeService = NodeService(node, observer, heed, twistd, manager, restarter)
     return service
 
 
@@ -311,9 +308,8 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))
     manager = _manager(supervisor.why_not_ready, reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
-    turns = TurnWatch(reactor)
     service: HostService
-    service = HostService(supervisor, observer, heed, twistd, turns, manager, restarter)
+    service = HostService(supervisor, observer, heed, twistd, manager, restarter)
     supervisor.on_started = service.started
     supervisor.on_refused = partial(service.refuse, reactor)
     supervisor.on_left = partial(_stop_soon, reactor)

@@ -1,17 +1,23 @@
-"""Tests that setup.py declares every imported package, and that constraints.txt fits to it."""
+"""Tests that setup.py declares every imported package, and that constraints.txt fits to it.
+
+Also, that the node uses no private name of the libraries that it is built on.
+"""
 
 from __future__ import annotations
 
 import ast
+import importlib
+import inspect
 import re
 import sys
+from functools import cache
 from importlib.metadata import packages_distributions
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.support.lowest import lowest, requirements
-from tests.support.sources import MODULES, ROOT, tree_of
+from tests.support.sources import MODULES, ROOT, name_of, tree_of
 
 
 def imported() -> set[str]:
@@ -55,3 +61,49 @@ def test_constraints_have_an_allowed_version_of_every_dependency() -> None:
     needed, _ = requirements()
     for requirement in map(Requirement, needed):
         assert requirement.specifier.contains(versions[canonicalize_name(requirement.name)])
+
+
+BASE = ("twisted", "klein", "treq", "werkzeug", "hyperlink")
+
+
+def is_private(name: str) -> bool:
+    return name.startswith("_") and not name.endswith("__")
+
+
+def private_names(tree: ast.AST) -> set[str]:
+    """Return the private attributes that a class defines or uses."""
+    found = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
+    found |= {node.name for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)}
+    return set(filter(is_private, found))
+
+
+@cache
+def private_names_of(base: type) -> set[str]:
+    source = inspect.getsource(base)
+    return set(filter(is_private, {*vars(base), *re.findall(r"self\.(\w+)", source)}))
+
+
+def test_no_class_shares_a_private_name_with_its_base_class_from_a_library() -> None:
+    """Any release of the library could change it. The linter checks the names of other objects."""
+    shared = {}
+    for path in MODULES:
+        for node in tree_of(path).body:
+            if isinstance(node, ast.ClassDef) and node.bases:
+                module = name_of(path).removesuffix(".py").removesuffix("/__init__")
+                made = getattr(importlib.import_module(module.replace("/", ".")), node.name)
+                bases = [base for base in made.__mro__ if base.__module__.startswith(BASE)]
+                theirs = set().union(*map(private_names_of, bases))
+                if both := theirs & private_names(node):
+                    shared[node.name] = both
+    assert shared == {}
+
+
+def test_no_private_name_of_a_library_is_imported() -> None:
+    names = [
+        f"{getattr(node, 'module', '')}.{alias.name}".lstrip(".")
+        for path in MODULES
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+        for alias in node.names
+    ]
+    assert [n for n in names if n.startswith(BASE) and any(map(is_private, n.split(".")))] == []

@@ -29,7 +29,7 @@ from dynamo.core.admission import AdmissionControl, RateMeter, guaranteed_share
 from dynamo.core.forecast import Forecast, seconds_until
 from dynamo.errors import DynamoError
 from dynamo.log import make_logger
-from dynamo.long_turns import running
+from dynamo.long_turns import running, timed
 
 PAUSE_MAX_S = 60.0
 
@@ -306,6 +306,7 @@ class Runner:
         # A step that ended just before a beat must not be repeated at that beat.
         return task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else task.idle_s
 
+    @timed
     def _run(self, task: Task) -> None:
         task.woken = False
         running(task.name)  # A turn of the reactor that takes long is then blamed on this task.

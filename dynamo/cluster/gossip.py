@@ -47,6 +47,7 @@ from dynamo.core.swim.messages import KINDS, State
 from dynamo.core.swim.probing import Outcome
 from dynamo.core.swim.state import NEVER
 from dynamo.log import FaultLog, make_logger
+from dynamo.long_turns import timed
 from dynamo.wire.gossip_codec import NUMBER_MAX, BadDatagram, GossipCodec
 
 PENDING_MAX = 1000
@@ -188,6 +189,7 @@ class GossipProtocol(DatagramProtocol):
         self._pending.clear()
         self._stopped = True
 
+    @timed
     def datagramReceived(self, datagram: bytes, addr: Any) -> None:
         self._at_once += 1
         if self._at_once >= AT_ONCE_MAX:
@@ -401,6 +403,7 @@ class GossipProtocol(DatagramProtocol):
             delay = max(wake_at - self._clock.seconds(), 0)
             self._timer = self._clock.callLater(delay, self._tick)
 
+    @timed
     def _tick(self) -> None:
         self._obey(self._swim.tick(self._clock.seconds()))
 

@@ -17,6 +17,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
+from dynamo import long_turns
 from dynamo.config.cores import find_own_core
 from dynamo.config.members import member_config
 from dynamo.core.problems.snapshot import Problem
@@ -29,7 +30,6 @@ from dynamo.host.passing.owners import OwnerFinder
 from dynamo.host.passing.receiver import RequestReceiver
 from dynamo.host.passing.sender import RequestSender
 from dynamo.host.ports import listen_shared, with_free_port
-from dynamo.long_turns import TurnWatch
 from dynamo.node import Node
 from dynamo.node.data_directory import OutOfRing
 from dynamo.node.directory_opening import note_suspicion
@@ -113,7 +113,7 @@ class Member:
         reactor, node = self._reactor, self._node
         allow_more_stops(reactor, lambda: None)
         self._restarter.heed_fatal_signals()
-        TurnWatch(reactor).start()
+        long_turns.watch.start(NODE_CLOCK)
         try:
             node.start(is_supervised=True)
         except DynamoError as error:

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import attrs
-from klein import Klein
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 
 from dynamo.api.access.gate import Gate, without_operators
+from dynamo.api.server.routes import ApiRoutes
 from dynamo.api.server.site import AccessCheck, Site
 from dynamo.config import Address, Config
 from dynamo.node.shared_limits import SharedLimits
@@ -72,8 +72,8 @@ def client_sites(
     sharing: SharedLimits,
     observers: tuple[Any, Any],
     gate: Gate | None,
-    apis: Iterable[Klein],
-    s3: Klein | None,
+    apis: Iterable[ApiRoutes],
+    s3: ApiRoutes | None,
 ) -> list[tuple[Address, Site]]:
     """Return the server of each port, with its address.
 

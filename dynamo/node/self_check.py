@@ -45,6 +45,7 @@ from dynamo.core.swim.member import Liveness
 from dynamo.delivery.service import DeliveryService
 from dynamo.interfaces import Replica, RingChangeStatus
 from dynamo.log import make_logger, write_error
+from dynamo.long_turns import timed
 from dynamo.node.background_tasks import BackgroundTasks
 from dynamo.node.certificates import FileCertificate, IssuedCertificate
 from dynamo.node.identity import NodeIdentity
@@ -186,7 +187,7 @@ class SelfCheck:
         yield from self.room.readings()
         found = Counter((problem.code, problem.severity) for problem, _ in self.problems())
         yield Gauge("problems", found, ("code", "severity"))
-        turns = {(name,): n for name, n in long_turns.counts.items()}
+        turns = {(name,): n for name, n in long_turns.watch.counts.items()}
         yield Gauge("long_turns", turns, ("name",), counter=True)
         faults = {(part,): self.disk.health.faults[part] for part in ("check", "chunks", "store")}
         yield Gauge("disk_faults", faults, ("part",), counter=True)
@@ -238,6 +239,7 @@ class SelfCheck:
             },
         )
 
+    @timed
     def _look(self) -> None:
         self._timer = self.clock.callLater(LOOK_S, self._look)
         self.identity.traffic()  # It needs regular readings.

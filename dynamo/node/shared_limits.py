@@ -12,13 +12,12 @@ import resource
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from klein import Klein
-
 from dynamo.api.browser_guard import Guard
 from dynamo.api.metrics import Gauge
 from dynamo.api.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.api.server.connections import Connections
 from dynamo.api.server.errors import answer_error
+from dynamo.api.server.routes import ApiRoutes
 from dynamo.api.server.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
 from dynamo.api.server.spool import Spool
 from dynamo.cluster.pause_detector import PauseDetector
@@ -98,7 +97,7 @@ class SharedLimits:
 
     def serve_clients(
         self,
-        apis: Iterable[Klein],
+        apis: Iterable[ApiRoutes],
         observe: Observer,
         foreground: Waited,
         guard: Guard,
@@ -109,13 +108,15 @@ class SharedLimits:
         told = observe, foreground, guard, check_access, describe_error_elsewhere
         return self._serve("api", self.clients, apis, body_max, *told)
 
-    def serve_s3(self, api: Klein, observe: Observer, foreground: Waited, guard: Guard) -> Site:
+    def serve_s3(self, api: ApiRoutes, observe: Observer, foreground: Waited, guard: Guard) -> Site:
         """Return the server of the S3 port. It shares memory and connections with the API port."""
         body_max = self._limits.max_object_bytes + BODY_SLACK
         told = observe, foreground, guard, None, describe_error
         return self._serve("api", self.clients, [api], body_max, *told)
 
-    def serve_peers(self, api: Klein, observe: Observer, foreground: Waited, guard: Guard) -> Site:
+    def serve_peers(
+        self, api: ApiRoutes, observe: Observer, foreground: Waited, guard: Guard
+    ) -> Site:
         """Return the server of the cluster port."""
         return self._serve("cluster", self.peers, [api], PEER_BODY_MAX, observe, foreground, guard)
 
@@ -123,7 +124,7 @@ class SharedLimits:
         self,
         port: str,
         budget: MemoryBudget,
-        apis: Iterable[Klein],
+        apis: Iterable[ApiRoutes],
         body_limit: int,
         observe: Observer,
         foreground: Waited,

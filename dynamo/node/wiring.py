@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from klein import Klein
 from twisted.internet.defer import Deferred
 
 from dynamo import __version__
@@ -37,6 +36,7 @@ from dynamo.api.operator_api import OperatorApi
 from dynamo.api.problems_api import ProblemsApi
 from dynamo.api.ring_api import RingApi
 from dynamo.api.ring_overview import RingOverviewApi
+from dynamo.api.server.routes import ApiRoutes
 from dynamo.api.server.site import Audit
 from dynamo.cluster.membership import Membership
 from dynamo.config import Config, ConfigError
@@ -243,7 +243,7 @@ def build_s3(
     gate: Gate | None,
     rng: random.Random,
     aside: Run,
-) -> Klein:
+) -> ApiRoutes:
     """Return the web application of the S3 port. `aside` runs computations in another thread."""
     # Only a node with this port needs these modules, which take long to load.
     from dynamo.api.s3.s3_api import S3Api
@@ -276,7 +276,7 @@ def build_apis(
     journal: Journal,
     streams: EventStreams,
     changes: FeedReader,
-) -> tuple[Klein, ...]:
+) -> tuple[ApiRoutes, ...]:
     """Return the web applications of the API port.
 
     `agreed_clock` is that of `NodeParts`. `aside` runs long computations in another thread.
@@ -320,7 +320,9 @@ def build_apis(
     )
 
 
-def _state_apis(self_check: SelfCheck, journal: Journal, streams: EventStreams) -> Iterator[Klein]:
+def _state_apis(
+    self_check: SelfCheck, journal: Journal, streams: EventStreams
+) -> Iterator[ApiRoutes]:
     """Yield the web applications for problems, background tasks, events and the ring."""
     view, problems, processes = self_check.view, self_check.of_host, self_check.processes
     yield ProblemsApi(problems.latest, self_check.partitions, problems.refresh).app

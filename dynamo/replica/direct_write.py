@@ -6,23 +6,60 @@ calls and one event of the reactor, although a socket nearly always has room for
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from twisted.internet.interfaces import IPullProducer
 from twisted.internet.tcp import Connection
+from zope.interface import implementer
 
 
-def is_drained(connection: Connection) -> bool:
-    """Return True if the connection is open, and Twisted has no bytes in its queue."""
-    is_open = connection.connected and not connection.disconnecting
-    return bool(is_open) and not (connection._tempDataLen or connection.dataBuffer)
+@implementer(IPullProducer)
+class DirectWriter:
+    """The only writer of `connection`. It leaves to Twisted what the kernel does not take at once.
 
-
-def write_now(connection: Connection, data: bytes) -> bytes:
-    """Write what the kernel takes at once, and return the rest.
-
-    The caller gives the rest to `connection.write`, which also notices if the connection is broken.
-    Nothing is written while Twisted still has earlier bytes in its queue, because these bytes would
-    overtake them.
+    Until Twisted has sent that rest, later bytes queue behind it. Meanwhile this is the pull
+    producer of the connection, because Twisted tells such a producer when its queue is empty.
     """
-    if not is_drained(connection):
-        return data
-    sent = connection.writeSomeData(data)
-    return data[sent:] if isinstance(sent, int) else data
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._on_drained: Callable[[], None] | None = None
+        self._is_queueing = False
+
+    @property
+    def is_drained(self) -> bool:
+        """True if the connection is open, and Twisted has no bytes in its queue."""
+        connection = self._connection
+        return bool(connection.connected) and not (self._is_queueing or connection.disconnecting)
+
+    def write(self, data: bytes, on_drained: Callable[[], None] | None = None) -> int:
+        """Write bytes, and return how many of them wait in Twisted's queue.
+
+        If any do, `on_drained` is called when the queue is empty.
+        """
+        connection = self._connection
+        if self.is_drained:
+            sent = connection.writeSomeData(data)
+            if sent == len(data):
+                return 0
+            # Otherwise it is an error, which Twisted will meet again and report.
+            if isinstance(sent, int):
+                data = data[sent:]
+            connection.registerProducer(self, streaming=False)
+            self._is_queueing = True
+        self._on_drained = on_drained
+        connection.write(data)
+        return len(data)
+
+    def resumeProducing(self) -> None:
+        """Write directly again. Twisted also calls this when it registers the producer."""
+        if self._is_queueing:
+            self._is_queueing = False
+            self._connection.unregisterProducer()
+            on_drained, self._on_drained = self._on_drained, None
+            if on_drained is not None:
+                on_drained()
+
+    def stopProducing(self) -> None:
+        """Forget the caller, which hears of the end of the connection as its protocol."""
+        self._on_drained = None

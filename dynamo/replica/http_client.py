@@ -2,43 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 from hyperlink import EncodedURL
 from treq.client import HTTPClient
-from twisted.internet.defer import Deferred
+from treq.cookies import IndexableCookieJar
 from twisted.internet.interfaces import IOpenSSLContextFactory
-from twisted.web.http_headers import Headers
-from twisted.web.iweb import IResponse
 
-from dynamo.replica.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, PeerAgent
+from dynamo.replica.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, PeerAgent, WholeBody
 
 
-class PeerClient(HTTPClient):
-    """treq's client without cookies, redirects and compression.
+class ClosedJar(IndexableCookieJar):
+    """A cookie jar that stays empty. Peers have no use for cookies."""
 
-    Peers use none of these. For a small request, it would take longer to prepare them than to do
-    all the rest.
+    def add_cookie_header(self, request: object) -> None:
+        """Send no cookie."""
+
+    def extract_cookies(self, response: object, request: object) -> None:
+        """Take no cookie."""
+
+
+NO_COOKIES = ClosedJar()
+
+
+class PeerUrl(EncodedURL):
+    """A URL that is ASCII already, so that treq sends it as it is.
+
+    hyperlink would encode it again for each request, and would refuse hosts that are no names of
+    IDNA, such as `::1` and `node_1`.
     """
 
-    def __init__(self, agent: PeerAgent) -> None:
-        super().__init__(agent)
-        self._peer_agent = agent
+    def to_uri(self) -> PeerUrl:
+        return self
 
-    def request(  # type: ignore[override]
-        self,
-        method: str,
-        url: bytes,
-        *,
-        headers: Mapping[Any, Any] | None = None,
-        data: bytes | None = None,
-    ) -> Deferred[IResponse]:
-        """Send a request with the body `data`. treq's other options are not supported."""
-        fields = Headers({name: [value] for name, value in headers.items()}) if headers else None
-        body: Any = data  # The agent takes it as it is.
-        return self._peer_agent.request(method.encode(), url, fields, body)
+    def to_text(self, with_password: bool = False) -> str:
+        return self._text
+
+    @cached_property
+    def _text(self) -> str:
+        return super().to_text()
 
 
 def secured_address(address: str, certified: str) -> str:
@@ -48,20 +51,20 @@ def secured_address(address: str, certified: str) -> str:
 
 
 @lru_cache(maxsize=PEERS_MAX)
-def peer_url(address: str, path: str) -> bytes:
+def peer_url(address: str, path: str) -> EncodedURL:
     """Return the URL of `path` (with its first slash) on the peer at `address` ("host:port")."""
     text = f"{SCHEME.decode()}{address}{path}"
     if not text.isascii():
         text = EncodedURL.from_text(text).to_uri().to_text()
-    return text.encode("ascii")
+    return PeerUrl.from_text(text)
 
 
 def peer_client(
     reactor: Any, tls: IOpenSSLContextFactory | None = None
-) -> tuple[PeerClient, PeerAgent]:
+) -> tuple[HTTPClient, PeerAgent]:
     """Return the client for all requests to peers, and its agent, which the caller has to close.
 
     Requests to a `secured_address` use `tls`.
     """
     agent = PeerAgent(reactor, tls)
-    return PeerClient(agent), agent
+    return HTTPClient(agent, NO_COOKIES, WholeBody), agent

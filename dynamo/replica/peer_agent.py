@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.endpoints import (
     HostnameEndpoint,
     TCP4ClientEndpoint,
@@ -24,6 +24,7 @@ from twisted.internet.endpoints import (
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import (
     IAddress,
+    IConsumer,
     IDelayedCall,
     IOpenSSLContextFactory,
     IProtocol,
@@ -36,11 +37,12 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from twisted.web.client import URI, ResponseDone
 from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgent, IResponse
+from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
 from dynamo.errors import PeerBroke
-from dynamo.replica.direct_write import write_now
+from dynamo.long_turns import timed
+from dynamo.replica.direct_write import DirectWriter
 from dynamo.replica.member_tls import MemberDialler
 
 SCHEME = b"http://"
@@ -68,7 +70,28 @@ ANSWER_BYTES_MAX = 64 * 1024 * 1024
 PEERS_MAX = 4096
 """Addresses that are remembered."""
 
+OWN_FIELDS = b"x-dynamo-"
+"""The beginning of the headers that are read of an answer. Above all, `Content-Encoding` is not:
+treq would unpack such an answer, beyond any limit."""
+
 _DONE = Failure(ResponseDone())
+
+
+@implementer(IBodyProducer)
+class WholeBody:
+    """The body of a request to a peer. It is in memory, and is written at once."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data, self.length = data, len(data)
+
+    def startProducing(self, consumer: IConsumer) -> Deferred[None]:
+        consumer.write(self.data)
+        return succeed(None)
+
+    def pauseProducing(self) -> None:
+        """Do nothing, because all is written."""
+
+    resumeProducing = stopProducing = pauseProducing
 
 
 @implementer(IResponse)
@@ -80,16 +103,11 @@ class PeerResponse:
     request = None
     previousResponse = None
 
-    def __init__(self, code: int, fields: dict[bytes, bytes], body: bytes) -> None:
+    def __init__(self, code: int, headers: Headers, body: bytes) -> None:
         self.code = code
-        self._fields = fields
+        self.headers = headers
         self.length = len(body)
         self._body = body
-
-    @property
-    def headers(self) -> Headers:
-        """The headers. They are built on demand, because few answers need them."""
-        return Headers({name: [value] for name, value in self._fields.items()})
 
     def deliverBody(self, protocol: IProtocol) -> None:
         protocol.dataReceived(self._body)
@@ -117,8 +135,8 @@ class PeerConnection(Protocol):
 
     def __init__(self, peer: _Peer) -> None:
         self._peer = peer
-        self._socket: Connection | None = None
-        """The transport if it can be written to directly, None with TLS."""
+        self._writer: DirectWriter | None = None
+        """None with TLS."""
         self._answer: Deferred[IResponse] | None = None
         self._fields: dict[bytes, bytes] = {}
         self._body: list[bytes] = []
@@ -134,7 +152,7 @@ class PeerConnection(Protocol):
 
     def connectionMade(self) -> None:
         if isinstance(self.transport, Connection):
-            self._socket = self.transport
+            self._writer = DirectWriter(self.transport)
         # Every request is written as a whole, so there is nothing to wait for (Nagle's algorithm).
         self.transport.setTcpNoDelay(True)
         # Twisted sends at most 128 KiB at a time. With this, a whole chunk needs one system call.
@@ -145,9 +163,7 @@ class PeerConnection(Protocol):
         """Send a request. To cancel the Deferred breaks the connection."""
         self.is_unused = False
         self._answer = Deferred(self._give_up)
-        rest = request if self._socket is None else write_now(self._socket, request)
-        if rest:
-            self.transport.write(rest)
+        (self._writer or self.transport).write(request)
         return self._answer
 
     def _give_up(self, _: object) -> None:
@@ -159,6 +175,7 @@ class PeerConnection(Protocol):
         self._peer.idle.remove(self)  # Now, so that no request takes it before it is closed.
         self.transport.loseConnection()
 
+    @timed
     def dataReceived(self, data: bytes) -> None:
         if self._answer is None:
             if self in self._peer.idle:
@@ -197,7 +214,11 @@ class PeerConnection(Protocol):
 
     def _finish(self) -> None:
         code, body = self._parser.get_status_code(), b"".join(self._body)
-        response = PeerResponse(code, self._fields.copy(), body)
+        headers = Headers()
+        for name, value in self._fields.items():
+            if name.lower().startswith(OWN_FIELDS):
+                headers.addRawHeader(name, value)
+        response = PeerResponse(code, headers, body)
         self._fields.clear()
         self._body.clear()
         answer, self._answer = self._answer, None
@@ -247,14 +268,14 @@ class PeerAgent:
         headers: Headers | None = None,
         bodyProducer: Any = None,
     ) -> Deferred[IResponse]:
-        """Send a request. `bodyProducer` has the bytes of its body, which are in memory already.
+        """Send a request. `bodyProducer` is a `WholeBody`, if there is a body.
 
         The Deferred fails if the connection cannot be opened, or if it breaks before the answer is
         complete.
         """
         end = uri.index(b"/", len(SCHEME))
         peer = self._peers.get(uri[:end]) or self._add_peer(uri[:end])
-        data: bytes = bodyProducer or b""
+        data: bytes = b"" if bodyProducer is None else bodyProducer.data
         lines = [b"%b %b HTTP/1.1\r\nHost: %b" % (method, uri[end:], peer.host)]
         if headers is not None:
             for name, values in headers.getAllRawHeaders():

@@ -10,15 +10,17 @@ from collections.abc import Callable
 from typing import Any
 
 import treq
+from hyperlink import EncodedURL
 from OpenSSL import SSL
 from treq.client import HTTPClient
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError, ConnectingCancelledError
+from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
 from dynamo.asking.timeout_queue import TimeoutQueue
 from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
-from dynamo.replica.http_client import peer_url, secured_address
+from dynamo.replica.http_client import NO_COOKIES, peer_url, secured_address
 from dynamo.wire.member_certificates import certified_name
 from dynamo.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
 
@@ -79,8 +81,7 @@ class PeerLink:
                 headers = self._sign(method.encode(), path.encode(), body)
             began, timer = self.clock.seconds(), None
             try:
-                url = peer_url(where, path)
-                asked = self._http.request(method, url, headers=headers, data=body or None)
+                asked = self._send(method, peer_url(where, path), headers, body)
                 timer = self._start_timer(timeout, asked.cancel)
                 response = await asked
                 data = await treq.content(response)
@@ -105,13 +106,27 @@ class PeerLink:
         if self._timeouts is not None:
             self._timeouts.expire()
 
-    def _sign(self, method: bytes, path: bytes, body: bytes) -> dict[bytes | str, bytes | str]:
+    def _send(
+        self, method: str, url: EncodedURL, headers: Headers | None, body: bytes
+    ) -> Deferred[Any]:
+        """Begin a request. Its answer is read once, so treq need not keep a copy."""
+        return self._http.request(
+            method,
+            url,
+            headers=headers,
+            data=body,
+            cookies=NO_COOKIES,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=self.clock,
+        )
+
+    def _sign(self, method: bytes, path: bytes, body: bytes) -> Headers:
         """Return the headers that prove a request to be a member's."""
         now = self._wall_clock() + self._ahead_s
-        headers: dict[bytes | str, bytes | str] = {}
-        headers[HEADER] = self._signer.sign(now, method, path, body)
+        headers = Headers({HEADER: [self._signer.sign(now, method, path, body)]})
         if len(body) > ANNOUNCED_FROM:
-            headers[ANNOUNCED] = self._signer.announce(now, method, path, len(body))
+            headers.addRawHeader(ANNOUNCED, self._signer.announce(now, method, path, len(body)))
         return headers
 
     def _start_timer(self, seconds: float, late: Callable[[], None]) -> Any:

@@ -2,93 +2,68 @@
 
 from __future__ import annotations
 
-import socket
-import sys
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from twisted.internet.abstract import FileDescriptor
-from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
 from dynamo import long_turns
 from dynamo.api.server.shared_page import REST, SLICE_S, SharedPage
-from dynamo.long_turns import LIMIT_S, LOG_EVERY_S, TurnWatch
+from dynamo.long_turns import LIMIT_S, LOG_EVERY_S, TurnWatch, timed
 
 
 class Timed:
-    """A reactor whose clock moves only while something runs."""
+    """A process whose clock moves only while something runs."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
         self.lines: list[str] = []
-        monkeypatch.setattr(long_turns, "counts", type(long_turns.counts)())
+        self.watch = TurnWatch()
+        self.watch.start(lambda: self.now)
+        monkeypatch.setattr(long_turns, "watch", self.watch)
         monkeypatch.setattr(
             long_turns.log, "info", lambda text, **more: self.lines.append(text.format(**more))
         )
-        self.reactor = SelectReactor()
-        TurnWatch(self.reactor, lambda: self.now).start()
 
+    @timed
     def work(self, seconds: float, name: str = "") -> None:
         if name:
             long_turns.running(name)
         self.now += seconds
 
-    def run(self, *arguments: Any) -> None:
-        self.reactor.callLater(0, self.work, *arguments)
-        self.reactor.timeout()  # as the main loop does
-        self.reactor.runUntilCurrent()
+    @timed
+    def work_twice_and_fail(self) -> None:
+        self.work(0.05)
+        self.work(0.05)
+        raise ValueError("failed")
 
 
 def test_a_long_turn_is_counted_and_logged_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every long turn is counted, but the log has only the longest, and at most one line a
     minute."""
-    timed = Timed(monkeypatch)
-    timed.run(LIMIT_S / 2)
-    assert not long_turns.counts
-    timed.run(0.134)
-    timed.run(0.12, "/metrics")
-    assert long_turns.counts == {"Timed.work": 1, "/metrics": 1}
+    process = Timed(monkeypatch)
+    process.work(LIMIT_S / 2)
+    assert not process.watch.counts
+    process.work(0.134)
+    process.work(0.12, "/metrics")
+    assert process.watch.counts == {"Timed.work": 1, "/metrics": 1}
     meanwhile = "and the node could not answer anybody meanwhile."
-    assert timed.lines == [f"Timed.work took 134 ms, {meanwhile}"]
-    timed.now += LOG_EVERY_S
-    timed.run(0.05, "handoff")
-    timed.run(0.12, "scrub")
-    timed.reactor.callLater(0, timed.work, 0).cancel()
-    timed.run(0.01)
+    assert process.lines == [f"Timed.work took 134 ms, {meanwhile}"]
+    process.now += LOG_EVERY_S
+    process.work(0.05, "handoff")
+    process.work(0.12, "scrub")
     more = "Other long calls since the last such message: 2."
-    assert timed.lines[1:] == [f"scrub took 120 ms, {meanwhile} {more}"]
+    assert process.lines[1:] == [f"scrub took 120 ms, {meanwhile} {more}"]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
-@pytest.mark.parametrize("is_reused", [False, True])
-def test_sockets_are_timed_and_one_may_close_another(
-    is_reused: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A new socket with the number of the closed one does not get its event."""
-    from twisted.internet.epollreactor import EPollReactor
-
-    timed, reactor = Timed(monkeypatch), EPollReactor()
-    TurnWatch(reactor, lambda: timed.now).start()
-
-    class Slow(FileDescriptor):
-        def __init__(self, end: socket.socket) -> None:
-            self.fileno = end.fileno
-            end.send(b"x")
-
-        def doRead(self) -> None:
-            timed.work(0.05)
-            reactor.removeAll()
-            for end in (one, other) if is_reused else ():
-                reactor.addReader(Slow(end))
-
-    one, other = socket.socketpair()
-    with one, other:
-        reactor.addReader(Slow(one))
-        reactor.addReader(Slow(other))
-        reactor.doIteration(None)
-    assert long_turns.counts == {"Slow": 1}
+def test_a_turn_counts_once_however_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    process = Timed(monkeypatch)
+    long_turns.running("outside of any turn")
+    with pytest.raises(ValueError, match="failed"):
+        process.work_twice_and_fail()
+    process.work(0.05)
+    assert process.watch.counts == {"Timed.work_twice_and_fail": 1, "Timed.work": 1}
 
 
 class Book:

@@ -90,6 +90,7 @@ def test_the_answer_arrives_whole_and_in_order(ends: Any, client: str, seed: int
             download.report_room()
     assert download.got == b"".join(PIECES)
     assert (download.relayed == 1) == (client == "quick")
+    download.reactor.advance(0)
     assert (download.reactor.getWriters(), download.reactor.getDelayedCalls()) == ([], [])
 
 
@@ -109,6 +110,7 @@ def test_a_request_that_is_withdrawn_during_a_wait_leaves_nothing_behind(ends: A
     download.relay()
     assert download.reactor.getWriters()
     download.channel.end()
+    download.reactor.advance(0)
     assert (download.reactor.getWriters(), download.reactor.getDelayedCalls()) == ([], [])
     download.server.close()
     download.read()

@@ -132,13 +132,11 @@ def test_a_write_right_after_a_response_is_fresh_on_an_old_connection() -> None:
     client = connect(clock)
     wire: Any = client.wire
 
-    def write(data: bytes) -> int:
+    def write(data: bytes, on_drained: Any) -> int:
         wire.write(data)
-        return len(data)
+        return 0
 
-    client.channel._socket = SimpleNamespace(  # type: ignore[assignment]
-        _tempDataLen=0, dataBuffer=b"", connected=True, disconnecting=False, writeSomeData=write
-    )
+    client.channel._writer = SimpleNamespace(write=write)
     clock.advance(2.0)
     assert client.ask("GET", "/v1/buckets/b").status == 200
     assert client.ask("PUT", "/v1/buckets/b/objects/k", b"x").status == 200

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from twisted.internet.protocol import Protocol
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 
-from dynamo.replica.http_client import PeerClient, peer_client, peer_url
+from dynamo.replica.http_client import peer_client, peer_url
 from dynamo.replica.peer_agent import IDLE_MAX, IDLE_S, PeerAgent
 from tests.support.logs import hearing
 
@@ -44,14 +45,15 @@ class Peers:
 
     def __init__(self) -> None:
         self.reactor: Any = MemoryReactorClock()
-        self.http: PeerClient
         self.agent: PeerAgent
         self.http, self.agent = peer_client(self.reactor)
         self.wires: list[Wire] = []
 
     def ask(self, data: bytes = b"x") -> Deferred[Any]:
         """Begin a request. Open the connection if the client wants a new one."""
-        asked = self.http.request("POST", peer_url(ADDRESS, "/peer/ops"), data=data)
+        asked = self.http.request(
+            "POST", peer_url(ADDRESS, "/peer/ops"), data=data, reactor=self.reactor
+        )
         while len(self.wires) < len(self.reactor.tcpClients):
             factory = self.reactor.tcpClients[len(self.wires)][2]
             wire = Wire()
@@ -187,3 +189,12 @@ def test_a_try_to_connect_is_not_logged(peers: Peers) -> None:
         peers.reactor.tcpClients[0][2].doStart()
         peers.reactor.tcpClients[0][2].doStop()
     assert heard == []
+
+
+def test_an_answer_is_never_unpacked(peers: Peers) -> None:
+    """treq would unpack it without a limit."""
+    packed = gzip.compress(bytes(100_000))
+    asked = peers.ask()
+    head = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(packed)
+    peers.wires[0].protocol.dataReceived(head + packed)
+    assert asked.result.content().result == packed

@@ -44,9 +44,9 @@ class SignedPeer:
     tells_time: bool = True
     refused: int = 0
 
-    def request(self, method: str, url: bytes, **given: Any) -> Deferred[Answered]:
-        path = b"/" + url.split(b"/", 3)[3]
-        signature = given["headers"][HEADER]
+    def request(self, method: str, url: Any, **given: Any) -> Deferred[Answered]:
+        path = b"/" + url.to_text().encode().split(b"/", 3)[3]
+        signature = given["headers"].getRawHeaders(HEADER)[0]
         body = given["data"] or b""
         if self.signer.verify(self.now, signature, method.encode(), path, body):
             return succeed(Answered(200, Headers()))

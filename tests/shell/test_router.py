@@ -1,73 +1,98 @@
-"""The fast lookup of routes finds what werkzeug's matcher finds, or nothing."""
+"""Werkzeug finds each route in Klein's URL maps, and errors go to Klein's error handlers."""
 
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
-from werkzeug import exceptions
-from werkzeug.routing import Map, Rule
+from twisted.internet.task import Clock
 
-from dynamo.api.server.router import FastRoutes, Rest
+from dynamo.api.server.errors import json_answer
+from dynamo.api.server.site import ApiRoutes, site
+from dynamo.errors import NoSuchBucket, Overloaded
+from tests.support.http import Client
 
-RULES = [
-    ("/v1/buckets", ["GET"]),
-    ("/v1/buckets/<bucket>", ["PUT", "GET"]),
-    ("/v1/buckets/<bucket>/objects", ["GET"]),
-    ("/v1/buckets/<bucket>/objects/<rest:key>", ["GET"]),
-    ("/v1/buckets/<b>/objects/<rest:k>", ["PUT"]),
-    ("/file/<bucket>/<rest:key>", ["GET"]),
-    ("/<bucket>/<rest:key>", ["GET"]),
-    ("/ring/<bucket>/<rest:key>", ["GET"]),
-    ("/ring/plan", ["GET"]),
-    ("/ring/plan/<rest:key>", ["GET"]),
-]
-PATHS = st.lists(
-    st.sampled_from(
-        ["v1", "buckets", "objects", "file", "ring", "plan", "", "a", "%2F", "..", "a\nb", "é"]
-    ),
-    max_size=7,
-).map(lambda parts: "/" + "/".join(parts))
+ERRORS = {"key": KeyError("k"), "index": IndexError("i"), "busy": Overloaded("disk")}
 
 
-def make_map() -> Map:
-    return Map(
-        [Rule(text, methods=methods, endpoint=text) for text, methods in RULES],
-        strict_slashes=False,
-        merge_slashes=False,
-        converters={"rest": Rest},
-    )
+class Files:
+    app = ApiRoutes()
+    name = "files"
+
+    @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
+    def file(self, request, bucket, key):
+        return json_answer([bucket, key])
+
+    @app.route("/v1/raise/<kind>")
+    async def fail(self, request, kind):
+        raise ERRORS[kind]
+
+    @app.handle_errors(KeyError, ValueError)
+    async def own_answer(self, request, failure):
+        request.setResponseCode(418)
+        return self.name
+
+    @app.handle_errors(IndexError)
+    def other_error(self, request, failure):
+        raise NoSuchBucket("b")
 
 
-@given(PATHS, st.sampled_from(["GET", "HEAD", "PUT", "POST"]))
-def test_the_fast_lookup_agrees_with_the_matcher(path: str, method: str) -> None:
-    routes = make_map()
-    found = FastRoutes(routes.iter_rules()).find(method, path)
-    if found is not None:
-        try:
-            expected = routes.bind("node", "").match(path, method, return_rule=True)
-        except exceptions.HTTPException:
-            expected = None
-        assert found == expected
+class Plans:
+    app = ApiRoutes()
+
+    @app.route("/file/plan/<rest:key>", methods=["GET"])
+    def plan(self, request, key):
+        return json_answer(["the plan", key])
+
+    @app.route("/own")
+    def fail(self, request):
+        raise KeyError("k")
+
+    @app.handle_errors
+    def any_error(self, request, failure):
+        return json_answer(failure.type.__name__, 409)
+
+
+@pytest.fixture
+def client() -> Client:
+    apps = Files().app, Plans().app
+    return Client(site(*apps, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
 
 
 @pytest.mark.parametrize(
-    ("path", "rule"),
+    ("path", "found"),
     [
-        ("/v1/buckets/b/objects/k", "/v1/buckets/<bucket>/objects/<rest:key>"),
-        ("/v1/buckets/b/objects/", "/v1/buckets/<bucket>/objects/<rest:key>"),
-        ("/file/b/a//b/", "/file/<bucket>/<rest:key>"),
-        ("/ring/plan/x", "/ring/plan/<rest:key>"),
-        ("/ring/plan", "/ring/plan"),
-        ("/v1/buckets", "/v1/buckets"),
-        ("/v1/buckets/", None),
-        ("/ring/b/x", None),
-        ("/other/x", None),
-        ("/v1/buckets/b", None),
-        ("//file/b/x", None),
+        ("/file/b/k", ["b", "k"]),
+        ("/file/b/", ["b", ""]),
+        ("/file/b/a//../b%2F/", ["b", "a//../b%2F/"]),
+        ("/file/plan/k", ["the plan", "k"]),
     ],
 )
-def test_the_fast_lookup_leaves_ambiguous_paths_to_the_matcher(path: str, rule: str | None) -> None:
-    """A path is ambiguous if another rule may have priority."""
-    found = FastRoutes(make_map().iter_rules()).find("GET", path)
-    assert (found[0].rule if found else None) == rule
+def test_a_path_is_matched_as_it_was_sent(client: Client, path: str, found: list[str]) -> None:
+    assert client.ask("GET", path).json() == found
+
+
+@pytest.mark.parametrize("path", ["//file/b/k", "/other", "/file"])
+def test_no_error_handler_of_an_app_sees_a_path_without_a_route(client: Client, path: str) -> None:
+    response = client.ask("GET", path)
+    assert (response.status, response.json()["error"]) == (404, "no_such_route")
+
+
+def test_a_wrong_method_is_told_the_right_ones(client: Client) -> None:
+    response = client.ask("DELETE", "/file/b/k")
+    assert (response.status, response.headers["allow"]) == (405, "GET, HEAD")
+
+
+def test_an_error_goes_to_the_handlers_of_its_own_app_first(client: Client) -> None:
+    response = client.ask("GET", "/v1/raise/key")
+    assert (response.status, response.body) == (418, b"files")
+    response = client.ask("GET", "/own")
+    assert (response.status, response.json()) == (409, "KeyError")
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "code"), [("index", 404, "no_such_bucket"), ("busy", 503, "overloaded")]
+)
+def test_what_these_raise_or_leave_goes_to_the_shared_handlers(
+    client: Client, kind: str, status: int, code: str
+) -> None:
+    response = client.ask("GET", f"/v1/raise/{kind}")
+    assert (response.status, response.json()["code"]) == (status, code)

@@ -1,8 +1,8 @@
 """A client connection.
 
 `twisted.web.http.HTTPChannel` collects every body before a handler sees the request, whatever its
-size. This class keeps how Twisted sends responses (`dynamo.api.server.response_channel`), and
-replaces how requests are received:
+size. This class stands in its place. It sends responses as `dynamo.api.server.response_channel`
+does, and receives requests like this:
 
 - A body of up to `COLLECT_MAX` bytes is collected first. A larger or chunked one is streamed to the
   handler (`dynamo.api.server.request_body`). While the handler does not read, the client is paused.
@@ -40,6 +40,7 @@ from dynamo.api.server.request_body import UNREAD_MAX, BufferedBody, StreamingBo
 from dynamo.api.server.request_head import RequestHead
 from dynamo.api.server.response_channel import FRESH_S, TRANSFER_BYTES, ResponseChannel
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
+from dynamo.long_turns import timed
 
 COLLECT_MAX = 64 * 1024
 """Bytes of the largest body that is collected before the handler runs."""
@@ -117,7 +118,6 @@ class Channel(ResponseChannel):
         """Bytes of the body since the client last counted as making progress."""
         self.key_id = ""
         """The access key that the client has proved, for `Connections`."""
-        self._is_secure = False
         self.is_reported = False
         """True if another process has served the current request, and has reported it."""
 
@@ -125,14 +125,10 @@ class Channel(ResponseChannel):
 
     def connectionMade(self) -> None:
         super().connectionMade()
-        self._is_secure = super().isSecure()
         self._deadline.expire_in(self.site.idle)
         self.guest = not self.site.connections.add(self)
 
-    def isSecure(self) -> bool:
-        """Return True if the connection uses TLS. Twisted finds that out anew each time."""
-        return self._is_secure
-
+    @timed
     def dataReceived(self, data: bytes) -> None:
         began, state = self.site.reactor.seconds(), self._state
         if state is HEAD and self._partial is not None:
@@ -197,8 +193,8 @@ class Channel(ResponseChannel):
         If the response begins before the body is complete, the connection closes after it.
         """
         if self._state is BODY:
-            self.persistent = 0
-        return bool(self.persistent)
+            self.persistent = False
+        return self.persistent
 
     def requestDone(self, request: Any) -> None:
         """Report a complete response. Then go on with the next request, or close."""
@@ -236,7 +232,7 @@ class Channel(ResponseChannel):
 
     def close_when_done(self) -> None:
         """Close after the response to the current request, or at once if there is no request."""
-        self.persistent = 0
+        self.persistent = False
         self._is_last = True
         if self._state is HEAD and not self._buffer and self._partial is None:
             self._close()
@@ -439,7 +435,7 @@ class Channel(ResponseChannel):
 
     def _break_body(self, error: DynamoError) -> None:
         """Fail a body that cannot be completed. Whatever still arrives is discarded."""
-        self.persistent = 0
+        self.persistent = False
         self._deadline.clear()
         self._framing = None
         request = self._request
@@ -540,7 +536,7 @@ class Channel(ResponseChannel):
     def _begin_drain(self) -> None:
         """Discard what the client still sends, because the response has already been sent."""
         self._state = DRAIN
-        self.persistent = 0
+        self.persistent = False
         self._drained = 0
         self._progressed_at = self.site.reactor.seconds()
         if self._end_of_input:

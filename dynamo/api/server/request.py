@@ -7,8 +7,8 @@ A handler reads `request.body` and returns an `Answer`, or streams one:
         await request.send(piece)       # waits while the client does not read
     request.finish()
 
-If the handler raises an exception, the client gets the status from `dynamo.api.server.errors`. If
-the response has already begun, the connection is broken off instead, so that the client does not
+If the handler raises an exception, the error handlers answer (`dynamo.api.server.error_handlers`).
+If the response has already begun, the connection is broken off instead, so that the client does not
 take a part for the whole. If the client disconnects, the handler is cancelled.
 """
 
@@ -19,21 +19,17 @@ from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IAddress
 from twisted.python.failure import Failure
 from twisted.web.http_headers import Headers
 from twisted.web.server import Request as WebRequest
 
 from dynamo.api.server.access import EVERYTHING, RequestAccess
-from dynamo.api.server.errors import Answer, status_of
+from dynamo.api.server.errors import Answer
 from dynamo.api.server.port import NO_BODY, Port
 from dynamo.api.server.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.api.server.request_head import RequestHead
 from dynamo.api.server.response_channel import FRESH_S, ResponseChannel
 from dynamo.core.query import parse_query
-from dynamo.log import make_logger
-
-_log = make_logger()
 
 NOTHING = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
@@ -56,9 +52,7 @@ class AuditNote(msgspec.Struct, frozen=True):
 class Request(WebRequest):
     """An HTTP request, with the interface of `twisted.web` for handlers that need it.
 
-    `twisted.web` builds two `Headers`, two addresses and a cookie jar for each request, which most
-    handlers never use. Here these attributes are properties, built at the first use. The headers
-    are always there in `head.fields`.
+    Most handlers read `head.fields`, so `requestHeaders` and `args` are built at their first use.
     """
 
     channel: Any
@@ -67,6 +61,9 @@ class Request(WebRequest):
     body: BufferedBody | StreamingBody = NOTHING
     running: Deferred[Any] | None = None
     """The handler's result while the handler runs, so that it can be cancelled."""
+
+    is_disconnected: bool = False
+    """True if the connection was lost before the response was complete."""
 
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
@@ -85,34 +82,20 @@ class Request(WebRequest):
     response times of such requests decide how much background work may run."""
 
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
-        # This does not call super().__init__(), which would build what the class docstring lists.
-        # It only sets the attributes that inherited methods need.
-        self.channel = channel
-        self.transport = channel.transport
+        super().__init__(channel, parsePOSTFormSubmission=False)
+        del self.requestHeaders  # The property below takes its place.
         self.site = channel.site
-        self.notifications = []
-        self.cookies = []
-        self.received_cookies = {}
-        self.queued = False
-        self._adapterCache: dict[Any, Any] = {}
         self.head = head
         self.method = head.method
         self.path = head.path
         self.uri = head.path + b"?" + head.query if head.query else head.path
+        self.prepath, self.postpath = [], []
         self.clientproto = b"HTTP/1.0" if head.http10 else b"HTTP/1.1"
-        self.prepath = []
-        self.postpath = []
         self.started = self.begun = channel.site.reactor.seconds()
-
-    # Attributes of `twisted.web.server.Request`, built at the first use.
 
     @cached_property
     def requestHeaders(self) -> Headers:  # type: ignore[override]
         return Headers({name: [value] for name, value in self.head.fields.items()})
-
-    @cached_property
-    def responseHeaders(self) -> Headers:  # type: ignore[override]
-        return Headers()
 
     @cached_property
     def args(self) -> dict[bytes, list[bytes]]:  # type: ignore[override]
@@ -120,16 +103,6 @@ class Request(WebRequest):
         for name, value in parse_query(self.head.query):
             found.setdefault(name, []).append(value)
         return found
-
-    @property
-    def client(self) -> IAddress:  # type: ignore[override]
-        peer: IAddress = self.transport.getPeer()
-        return peer
-
-    @property
-    def host(self) -> IAddress:  # type: ignore[override]
-        host: IAddress = self.transport.getHost()
-        return host
 
     def header(self, name: bytes) -> str | None:
         """Return a request header by its lower-case name. Each byte becomes one character."""
@@ -145,7 +118,7 @@ class Request(WebRequest):
         """Return True if nobody on the network can read this connection."""
         if self.isSecure():
             return True
-        host = getattr(self.transport.getPeer(), "host", "")
+        host = getattr(self.client, "host", "")
         return host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")
 
     def has_client_left(self, age: float = FRESH_S) -> bool:
@@ -156,7 +129,7 @@ class Request(WebRequest):
         """
         if self.access.is_provisional:
             self.access.confirm()
-        return self._disconnected or self.channel.has_client_left(age)
+        return self.is_disconnected or self.channel.has_client_left(age)
 
     # Answering.
 
@@ -171,9 +144,7 @@ class Request(WebRequest):
             if self.method != b"HEAD":
                 data += body
         self.channel.send(data)
-        if not self._disconnected:
-            self.finished = 1
-            self._cleanup()  # This is all that `finish` would do for such a response.
+        self.finish()
 
     def begin(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
         """Send the headers of a streamed response. They must include Content-Length."""
@@ -186,13 +157,13 @@ class Request(WebRequest):
 
         `unheard_s` is the time after which a client that acknowledges nothing counts as gone.
         """
-        self.channel.persistent = 0
+        self.channel.persistent = False
         self.channel.expect_acknowledgements(unheard_s)
         self.begin(status, headers)
 
     def offer(self, piece: bytes) -> bool:
         """Send a piece of the body if the client has read the last one. Return False if not."""
-        if self._disconnected or self.channel.blocked:
+        if self.is_disconnected or self.channel.blocked:
             return False
         self.channel.send(piece)
         return True
@@ -200,7 +171,7 @@ class Request(WebRequest):
     async def send(self, piece: bytes) -> None:
         """Send a piece of the body, and wait until the client has room for more."""
         for at in range(0, len(piece), SEND_BYTES):
-            if self._disconnected:
+            if self.is_disconnected:
                 return
             channel = self.channel
             channel.send(piece[at : at + SEND_BYTES] if len(piece) > SEND_BYTES else piece)
@@ -223,63 +194,47 @@ class Request(WebRequest):
 
     def write(self, data: bytes) -> None:
         """Write a part of the response, for handlers that use the interface of `twisted.web`."""
-        if not self.startedWriting and not self._disconnected:
-            self.setHeader(b"Date", self.site.date())
-            if not self.channel.stays_open():
-                self.setHeader(b"Connection", b"close")
-        super().write(data)
+        if self.is_disconnected:
+            return
+        if not self.startedWriting:
+            fields = self.responseHeaders
+            headers = [(name, value) for name, each in fields.getAllRawHeaders() for value in each]
+            if not fields.hasHeader(b"Content-Length"):
+                self.channel.persistent = False
+            self.begin(self.code, headers)
+        if data and self.method != b"HEAD":
+            self.channel.send(data)
 
     def abort(self) -> None:
         """Break off the connection, because the response has begun and cannot be completed."""
-        if self.channel is not None and not self.finished:
+        if not (self.finished or self.is_disconnected):
             self.channel.abort()
 
     def finish(self) -> None:
         """End the response."""
-        if not (self._disconnected or self.finished):
+        if not (self.is_disconnected or self.finished):
             super().finish()
 
     # The end of the handler.
 
-    def answer_result(self, result: Any) -> None:
-        """Send what a handler returned or raised.
-
-        That is an `Answer`, text, bytes, a `Failure`, or None if the handler has sent all itself.
-        """
-        self.running = None
-        if isinstance(result, Failure):
-            self._answer_failure(result)
-        elif not (self.finished or self._disconnected):
-            try:
-                if type(result) is Answer:
-                    self.answer(result)
-                else:
-                    self._finish_with(result.encode() if isinstance(result, str) else result)
-            except Exception:
-                self._answer_failure(Failure())
-
-    def _finish_with(self, result: object) -> None:
-        if isinstance(result, bytes):
+    def answer_result(self, result: object) -> None:
+        """Send what a handler has returned: an `Answer`, text, bytes, or None if it has sent all
+        itself."""
+        if self.finished or self.is_disconnected:
+            return
+        if type(result) is Answer:
+            self.answer(result)
+            return
+        data = result.encode() if isinstance(result, str) else result
+        if isinstance(data, bytes):
             if not self.startedWriting:
-                self.setHeader(b"Content-Length", b"%d" % len(result))
-            self.write(result)
+                self.setHeader(b"Content-Length", b"%d" % len(data))
+            self.write(data)
         self.finish()
-
-    def _answer_failure(self, failure: Failure) -> None:
-        """Send the error that a handler raised. Log it if it is unexpected."""
-        error = failure.value
-        assert error is not None
-        if status_of(error) is None and not self._disconnected:
-            _log.failure(
-                "Unexpected error in a request for {path!r}. The client got status 500.",
-                failure=failure,
-                path=self.path,
-            )
-        self.answer_error(error)
 
     def answer_error(self, error: BaseException) -> None:
         """Send an error, or break off the connection if the response has already begun."""
-        if self._disconnected or self.finished:
+        if self.is_disconnected or self.finished:
             return
         if self.startedWriting:
             self.abort()
@@ -288,6 +243,7 @@ class Request(WebRequest):
 
     def connectionLost(self, reason: Failure) -> None:
         """Cancel the handler, because the client has disconnected."""
+        self.is_disconnected = True
         super().connectionLost(reason)
         if isinstance(self.body, StreamingBody):
             self.body.fail(incomplete())

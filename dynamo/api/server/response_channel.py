@@ -9,12 +9,14 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
+from twisted.internet.interfaces import IAddress, IPushProducer, ISSLTransport
+from twisted.internet.protocol import Protocol
 from twisted.internet.tcp import Connection
 from twisted.python.failure import Failure
-from twisted.web.http import HTTPChannel
+from zope.interface import implementer
 
 from dynamo.api.server.port import Port
-from dynamo.replica.direct_write import is_drained, write_now
+from dynamo.replica.direct_write import DirectWriter
 
 TRANSFER_BYTES = 1024 * 1024
 """Bytes that one system call may send, or receive of a large body."""
@@ -52,20 +54,29 @@ def close_now(tcp: Connection) -> None:
 
     `loseConnection` would close it in a later turn. By then a hundred new clients may have come,
     and the process would have no file descriptors left.
+
+    A new socket may get the descriptor in this turn, and with it an event that was meant for this
+    one. An event of a socket that is being read does no harm. That of a socket that is only waiting
+    to close can be a bare hang-up, so such a socket goes in the next turn.
     """
+    if tcp.disconnecting:
+        tcp.abortConnection()
+        return
     tcp.stopReading()
     tcp.stopWriting()
     tcp.connectionLost(Failure(ConnectionDone()))
 
 
-class ResponseChannel(HTTPChannel):
+@implementer(IPushProducer)
+class ResponseChannel(Protocol):
     """A connection that writes without delay, and is `blocked` while the client does not read."""
 
     site: Port
 
     def __init__(self, port: Port) -> None:
-        super().__init__()
         self.site = port
+        self.persistent = True
+        """True if another request may follow on this connection."""
         self.guest = False
         """True if the connection is one too many, and may only ask for the node's health."""
         self.blocked = False
@@ -74,8 +85,8 @@ class ResponseChannel(HTTPChannel):
         self._unblocked: Deferred[None] | None = None
         self._tcp: Connection | None = None
         """The TCP connection, which may be inside TLS. None in tests without a socket."""
-        self._socket: Connection | None = None
-        """The same if it can be written to directly, None with TLS."""
+        self._writer: DirectWriter | None = None
+        """Writes to the TCP connection. None with TLS."""
         self.silent_at = 0.0
         """A time before which the current request cannot have been sent."""
 
@@ -86,15 +97,32 @@ class ResponseChannel(HTTPChannel):
         tcp = getattr(transport, "transport", transport)
         if isinstance(tcp, Connection):
             self._tcp = tcp
-            self._socket = tcp if tcp is transport else None
             tcp.setTcpNoDelay(True)
             tcp.SEND_LIMIT = TRANSFER_BYTES
             # With TLS, this is also the number of unsent bytes from which the client is `blocked`.
             tcp.bufferSize = self.read_bytes
             if sys.platform == "linux":
                 tcp.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
-        self._networkProducer = transport
-        transport.registerProducer(self, True)
+        self._host: IAddress = transport.getHost()
+        self._is_secure: bool = ISSLTransport.providedBy(transport)
+        if self._tcp is transport:
+            self._writer = DirectWriter(tcp)
+        else:
+            transport.registerProducer(self, True)
+
+    def getPeer(self) -> IAddress:
+        """Return the address of the client."""
+        transport: Any = self.transport
+        peer: IAddress = transport.getPeer()
+        return peer
+
+    def getHost(self) -> IAddress:
+        """Return the address to which the client has connected."""
+        return self._host
+
+    def isSecure(self) -> bool:
+        """Return True if the connection uses TLS."""
+        return self._is_secure
 
     @property
     def read_bytes(self) -> int:
@@ -108,7 +136,7 @@ class ResponseChannel(HTTPChannel):
         Then its sending side cannot be closed alone. Twisted writes to TLS one turn later, and the
         client would not get its response.
         """
-        return self._tcp is not self._socket
+        return self._tcp is not None and self._writer is None
 
     def read_at_once(self, size: int) -> None:
         """Set how many bytes are received at once.
@@ -124,21 +152,15 @@ class ResponseChannel(HTTPChannel):
         """Write bytes to the client, at once if possible."""
         # After a pause of this process, the next request may have waited as long as the pause took.
         self.silent_at = self.site.pauses.oldest_arrival()
-        end = self._socket
-        if end is not None:
-            data = write_now(end, data)
-            if not data:
-                return
-        self.unsent = len(data)
-        transport: Any = self.transport
-        transport.write(data)
-        if end is None or self.blocked:
-            return
-        if end._tempDataLen and end.producer is self:
-            # Twisted pauses its producer only from 64 KiB on, which is too much for ten thousand
-            # connections. So pause it here. `producerPaused` makes Twisted resume it later.
-            end.producerPaused = True
-            self.pauseProducing()
+        if self._writer is None:
+            self.unsent = len(data)
+            transport: Any = self.transport
+            transport.write(data)
+        elif unsent := self._writer.write(data, self.resumeProducing):
+            # Twisted would pause a producer from 64 KiB on, too much for ten thousand connections.
+            self.unsent = unsent
+            if not self.blocked:
+                self.pauseProducing()
 
     def expect_acknowledgements(self, seconds: float) -> None:
         """Let the kernel break the connection if it acknowledges no bytes for so many seconds.
@@ -151,7 +173,7 @@ class ResponseChannel(HTTPChannel):
 
     def stays_open(self) -> bool:
         """Return True if another request may follow on this connection."""
-        return bool(self.persistent)
+        return self.persistent
 
     def abort(self) -> None:
         """Break off the connection without sending the rest."""
@@ -169,6 +191,10 @@ class ResponseChannel(HTTPChannel):
         transport.loseConnection()
         if self._tcp is not None:
             self._tcp.loseConnection()
+
+    def loseConnection(self) -> None:
+        """Close the connection after everything that was written has been sent."""
+        self.close_when_sent()
 
     def close_now(self) -> None:
         """Close an unused connection in this turn of the reactor."""
@@ -192,7 +218,7 @@ class ResponseChannel(HTTPChannel):
 
     def takes_direct_writes(self) -> bool:
         """Return True if bytes may be written to the socket now, past this object."""
-        return self._socket is not None and is_drained(self._socket)
+        return self._writer is not None and self._writer.is_drained
 
     def find_socket(self) -> Any:
         """Return the socket, or None if a test has none."""
@@ -237,20 +263,19 @@ class ResponseChannel(HTTPChannel):
     def pauseProducing(self) -> None:
         """Stop sending, because the client reads more slowly than this node writes."""
         self.blocked = True
-        if self._requestProducer is not None:
-            self._requestProducer.pauseProducing()
         self.blocked_changed()
 
     def resumeProducing(self) -> None:
         """Send on, because the client has read what was sent."""
         self.blocked = False
         self.unsent = 0
-        if self._requestProducer is not None:
-            self._requestProducer.resumeProducing()
         self.blocked_changed()
         unblocked, self._unblocked = self._unblocked, None
         if unblocked is not None:
             unblocked.callback(None)
+
+    def stopProducing(self) -> None:
+        """Do nothing, because `connectionLost` follows."""
 
     def blocked_changed(self) -> None:
         """Act on a change of `blocked`. The receiving half of the connection overrides this."""

@@ -8,6 +8,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from dynamo.long_turns import timed
+
 SLICE_S = 0.004
 """Seconds of computing after which the reactor may serve other requests."""
 REST = 10
@@ -37,6 +39,7 @@ class SharedPage:
             self._begin()
         return asked
 
+    @timed
     def _begin(self) -> None:
         rest = self._rests_until - self._clock.seconds()
         if rest > 0:
@@ -45,6 +48,7 @@ class SharedPage:
         asked, self._asked = self._asked, []
         self._go_on(iter(self._pieces()), [], asked, 0.0)
 
+    @timed
     def _go_on(
         self, left: Iterator[bytes], done: list[bytes], asked: list[Deferred[bytes]], cost: float
     ) -> None:

@@ -9,10 +9,9 @@ Each API is a Klein app, made with `ApiRoutes`. Their routes are joined into one
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 import attrs
-from klein import Klein
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ServerFactory
 
@@ -20,26 +19,12 @@ from dynamo.api.server.channel import Audit, Channel
 from dynamo.api.server.connections import Connections
 from dynamo.api.server.port import ErrorFormat, Observer, Port, Waited
 from dynamo.api.server.request import Request
-from dynamo.api.server.router import AccessCheck, Rest, Router
+from dynamo.api.server.router import AccessCheck, Router
+from dynamo.api.server.routes import ApiRoutes
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.coordinator.bodies.memory_budget import MemoryBudget
 
 __all__ = ["AccessCheck", "ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "site"]
-
-Handler = TypeVar("Handler", bound=Callable[..., Any])
-
-
-class ApiRoutes(Klein):
-    """A Klein app for one API. Its routes may use `<rest:name>`, and may return an `Answer`."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.url_map.converters["rest"] = Rest
-
-    if TYPE_CHECKING:
-
-        def route(self, url: str, **options: Any) -> Callable[[Handler], Handler]:  # type: ignore[override]
-            """Declare `route` again, because the type in Klein does not allow an `Answer`."""
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
@@ -84,7 +69,7 @@ class Site(Port, ServerFactory):
 
 
 def site(
-    *apps: Klein,
+    *apps: ApiRoutes,
     reactor: Any,
     check_access: AccessCheck | None = None,
     budget: MemoryBudget | None = None,

@@ -13,6 +13,8 @@ from collections.abc import Callable
 
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.long_turns import timed
+
 TURN_S = 0.01
 """Seconds that a turn of the reactor should take at most. After a longer turn, the next one takes
 half as many calls from the queue."""
@@ -37,6 +39,7 @@ class Turns:
             self._last = self._clock.seconds()
             self._clock.callLater(0, self._run)
 
+    @timed
     def _run(self) -> None:
         now = self._clock.seconds()
         if self._last is not None and now - self._last > TURN_S:

@@ -23,7 +23,7 @@ class ClientSocket:
 
     def __init__(self, handle: int, reactor: Any) -> None:
         self._handle, self._reactor = handle, reactor
-        self._is_broken = False
+        self._is_broken = self._has_waited = False
         self._waiting: tuple[Callable[[bool], None], IDelayedCall] | None = None
 
     def has_client_left(self) -> bool:
@@ -47,12 +47,17 @@ class ClientSocket:
         """Call `then` with True when the kernel takes more, or with False if the client is slow or
         has gone."""
         self._waiting = then, self._reactor.callLater(PATIENCE_S, self._end_wait, False)
+        self._has_waited = True
         self._reactor.addWriter(self)
 
     def close(self) -> None:
         """End a wait without a call, and close this copy."""
         self._stop_waiting()
-        os.close(self._handle)
+        if self._has_waited:
+            # The reactor may still hold an event for this number, which no new socket must get.
+            self._reactor.callLater(0, os.close, self._handle)
+        else:
+            os.close(self._handle)
 
     def _stop_waiting(self) -> None:
         waiting, self._waiting = self._waiting, None

@@ -23,6 +23,7 @@ from zope.interface import implementer
 
 from dynamo.api.server.request_head import RequestHead
 from dynamo.coordinator.bodies.memory_budget import MemoryBudget
+from dynamo.long_turns import timed
 
 PASSED_MAX = 250
 """Requests that may be on one link. Linux takes up to 253 descriptors in one call."""
@@ -194,6 +195,7 @@ class SiblingLink:
         change, self._counted = size - self._counted, size
         self._budget.add(change)
 
+    @timed
     def doRead(self) -> None:
         try:
             size, parts, flags, _ = self._socket.recvmsg_into([_BUFFER], _HANDLES_BYTES)

@@ -35,7 +35,7 @@ class PassedChannel:
     this one knows of the end before the client can close.
     """
 
-    guest, is_busy, counted, key_id = False, True, 0, ""
+    guest, is_busy, counted, key_id, factory = False, True, 0, "", None
 
     _socket: ClientSocket | None = None
     _may_write = _has_asked = False
@@ -54,6 +54,9 @@ class PassedChannel:
     def getPeer(self) -> IPv4Address | IPv6Address:
         host, port = self._passed.client
         return IPv6Address("TCP", host, port) if ":" in host else IPv4Address("TCP", host, port)
+
+    def getHost(self) -> None:
+        """Return None, because the other process does not tell at which address it was reached."""
 
     def isSecure(self) -> bool:
         return self._passed.is_secure

@@ -111,7 +111,7 @@ class Sibling:
         """Pass a request with its whole body. `ways` are `Passed.again` and `Passed.serve_here`."""
         assert self._link is not None
         assert isinstance(request.body, BufferedBody)
-        channel, client = request.channel, request.transport.getPeer()
+        channel, client = request.channel, request.channel.getPeer()
         number = self._numbers = self._numbers + 1
         now = self._reactor.seconds()
         handle = None if request.method in SAFE_METHODS else channel.find_socket().fileno()
@@ -206,7 +206,7 @@ class Sibling:
             elif not self._is_there():
                 self._withdraw(passed.number)
                 # If the process wakes, it finds the connection closed, and drops the change.
-                passed.request.running, passed.request.channel.persistent = None, 0
+                passed.request.running, passed.request.channel.persistent = None, False
                 passed.request.answer_error(NotReady(STANDS_STILL))
 
     def _lost(self) -> None:

@@ -6,10 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.address import IPv4Address
-from twisted.internet.base import BaseConnector
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.error import ConnectionLost, ConnectionRefusedError
-from twisted.internet.interfaces import IListeningPort
+from twisted.internet.error import ConnectionLost, ConnectionRefusedError, TimeoutError, UserError
+from twisted.internet.interfaces import IConnector, IDelayedCall, IListeningPort
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -18,17 +17,57 @@ from dynamo.sim.world.tcp import TcpEndpoint
 from dynamo.sim.world.tcp_pipe import RESET
 
 
-class Connector(BaseConnector):
+@implementer(IConnector)
+class Connector:
     """An attempt to connect. If it succeeds, this object stands for the connection."""
 
     def __init__(self, reactor: SocketOwner, host: str, port: int, factory: Any, timeout: float):
-        super().__init__(factory, timeout, reactor)  # type: ignore[arg-type]
-        self._host, self._port = host, port
+        self.reactor: Any = reactor
+        self._host, self._port, self._factory, self._timeout_s = host, port, factory, timeout
+        self._transport: Any = None
+        self._timer: IDelayedCall | None = None
+        """Runs while the attempt lasts."""
 
     def getDestination(self) -> IPv4Address:
         return IPv4Address("TCP", self._host, self._port)
 
-    def _makeTransport(self) -> Any:
+    def connect(self) -> None:
+        self._factory.doStart()
+        self._transport = self._dial()
+        give_up = self._transport.failIfNotConnected
+        self._timer = self.reactor.callLater(self._timeout_s, give_up, TimeoutError())
+        self._factory.startedConnecting(self)
+
+    def stopConnecting(self) -> None:
+        if self._timer is not None:
+            self._transport.failIfNotConnected(UserError())
+
+    def disconnect(self) -> None:
+        if self._timer is not None:
+            self.stopConnecting()
+        elif self._transport is not None:
+            self._transport.loseConnection()
+
+    def buildProtocol(self, address: IPv4Address) -> Any:
+        self._end_attempt()
+        return self._factory.buildProtocol(address)
+
+    def connectionFailed(self, reason: Failure) -> None:
+        self._end_attempt()
+        self._transport = None
+        self._factory.clientConnectionFailed(self, reason)
+        self._factory.doStop()
+
+    def connectionLost(self, reason: Failure) -> None:
+        self._factory.clientConnectionLost(self, reason)
+        self._factory.doStop()
+
+    def _end_attempt(self) -> None:
+        timer, self._timer = self._timer, None
+        if timer is not None and timer.active():
+            timer.cancel()
+
+    def _dial(self) -> Any:
         reactor: Any = self.reactor
         machine: Machine = reactor.machine
         if self._host not in machine.network.machines:

@@ -13,7 +13,6 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.address import IPv4Address
-from twisted.internet.base import BaseConnector
 from twisted.internet.error import ConnectionAborted, ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import (
     IConsumer,
@@ -47,7 +46,7 @@ class TcpEndpoint:
         self.far_machine = self.network.machines[there.host]
         self._here, self._there = here, there
         self.protocol: Any = None
-        self.connector: BaseConnector | None = None
+        self.connector: Any = None
         self.connected = False
         self.is_server = False
         """True if the other end has opened this connection."""

@@ -21,6 +21,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
+from dynamo.long_turns import timed
 
 T = TypeVar("T")
 
@@ -104,6 +105,7 @@ class WorkerThreads:
                 self._reactor.callFromThread(self._deliver)
         self._reactor.callFromThread(self._end, threading.current_thread())
 
+    @timed
     def _deliver(self) -> None:
         self._waking = False
         while self._ended:
