@@ -34,7 +34,7 @@ from dynamo.core.ring.hosts import PROCESSES_MAX
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))
     for section in msgspec.structs.fields(Config)
-    if hasattr(section.type, "__struct_fields__")
+    if any(key.startswith(f"{section.name}.") for key in RULES)
 }
 _INNER = {"cluster.tls": tuple(field.name for field in msgspec.structs.fields(MemberTlsConfig))}
 """Sections inside another one, which is before the dot."""

@@ -15,6 +15,7 @@ import attrs
 import msgspec
 
 from dynamo.core.admission import TARGET_S
+from dynamo.core.delivery.proxies import Proxies
 from dynamo.core.delivery.webhooks import Webhook
 from dynamo.core.feed.listening import KEEP_S
 from dynamo.core.ring.hosts import host_of, index_of
@@ -399,6 +400,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     access: Literal["open", "keys"] | None = None
     """Everybody may do everything ("open"), or clients need an access key ("keys"). None means that
     keys are needed if other machines can reach the node (`is_exposed`)."""
+
+    proxies: Proxies = Proxies()
+    """The proxies for webhooks and mirrors, from `https_proxy` and its kin. They are no setting."""
 
     file_with_secrets: Path | None = None
     """The file that this was read from, if it has a secret in it. It is no setting."""

@@ -15,6 +15,7 @@ from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_files import has_secrets, read_secrets
 from dynamo.config.yaml_text import parse, read_text
+from dynamo.core.delivery.proxies import Proxies
 from dynamo.storage.disk.files import remedy
 
 
@@ -40,6 +41,7 @@ def load(
     return msgspec.structs.replace(
         config,
         file=file,
+        proxies=Proxies.read(environ),
         file_with_secrets=file if has_secrets(values) else None,
         doubts=tuple(_as_warning(locate(doubt, source, environ)) for doubt in doubts),
     )
