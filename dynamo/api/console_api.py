@@ -1,8 +1,5 @@
 """The console: the web pages for people, which every node serves.
 
-GET /                   the console for browsers, and a list of links for other clients
-GET /console/{file}     the files of the console
-
 The pages are the plain files of `dynamo/console`. They use the documented `/v1` API and nothing
 else. Browsers get the scripts joined (`dynamo.api.console_scripts`), and all files compressed.
 """
@@ -16,15 +13,20 @@ from importlib import resources
 from importlib.resources.abc import Traversable
 
 import attrs
+import msgspec
 from blake3 import blake3
+from msgspec import UNSET, UnsetType
 
 from dynamo.api.console_scripts import join_scripts
+from dynamo.api.openapi.operation import Returned, about, describe
+from dynamo.api.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.api.server.conditional import evaluate
-from dynamo.api.server.errors import Answer, NoSuchRoute, NotForS3, json_answer
+from dynamo.api.server.errors import JSON, Answer, NoSuchRoute, NotForS3, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
 
 LINKS = (
+    "/openapi.json",
     "/v1/problems",
     "/v1/cluster",
     "/v1/ring",
@@ -50,9 +52,29 @@ POLICY = (
 )
 
 
+class _Greeting(msgspec.Struct, kw_only=True):
+    """Where to begin. Only a client with a credential is told names."""
+
+    service: str = "dynamo"
+    node: str | UnsetType = UNSET
+    cluster: str | UnsetType = UNSET
+    openapi: str = "/openapi.json"
+    """The description of all routes, for programs."""
+
+    reference: str = "/#/api"
+    """The same as a page, for a browser."""
+
+    links: tuple[str, ...] = LINKS
+
+
+_HTML = "text/html"
+_VARIES = (b"Vary", b"Accept")
+_FILES = {kind.decode().partition(";")[0]: str for kind in TYPES.values()}
+
+
 @attrs.define(eq=False)
 class ConsoleApi:
-    """The routes `/` and `/console/`."""
+    """The routes `/`, `/v1` and `/console/`."""
 
     name: str
     """The node's name."""
@@ -66,18 +88,50 @@ class ConsoleApi:
     app = ApiRoutes()
 
     @app.route("/", methods=["GET"])
-    def front(self, request: Request) -> Answer:
+    @describe(
+        "Node",
+        answers={
+            200: Returned({JSON.decode(): _Greeting, _HTML: str}, "Links, or the console."),
+            304: UNCHANGED,
+        },
+    )
+    def get_front_page(self, request: Request) -> Answer:
+        """Get links to begin with. A browser gets the console."""
         if request.is_signed_for_s3:
             raise NotForS3
-        if "text/html" in (request.header(b"accept") or ""):
+        if _HTML in (request.header(b"accept") or ""):
             return self._unless_known(request, "index.html")
-        content = {"service": "dynamo"}
-        if request.access.kind != "nobody":
-            content |= {"node": self.name, "cluster": self.cluster}
-        return json_answer({**content, "links": LINKS}, headers=[(b"Vary", b"Accept")])
+        return self._greet(request)
+
+    @app.route("/v1", methods=["GET"])
+    @describe(
+        "Node",
+        answers={
+            200: _Greeting,
+            303: Returned(None, "A browser is sent to the reference.", {"Location": str}),
+        },
+    )
+    def get_links(self, request: Request) -> Answer:
+        """Get links to begin with. A browser gets the reference."""
+        if _HTML in (request.header(b"accept") or ""):
+            return Answer(303, [(b"Location", _Greeting().reference.encode()), _VARIES])
+        return self._greet(request)
+
+    def _greet(self, request: Request) -> Answer:
+        is_known = request.access.kind != "nobody"
+        content = _Greeting(node=self.name, cluster=self.cluster) if is_known else _Greeting()
+        return json_answer(content, headers=[_VARIES])
 
     @app.route("/console/<rest:file>", methods=["GET"])
-    def file(self, request: Request, file: str) -> Answer:
+    @describe(
+        "Node",
+        path={"file": about(str, "Its name, such as `style.css`.")},
+        headers=UNLESS_KNOWN,
+        answers={200: Returned(_FILES, "The file.", VERSION_TAG), 304: UNCHANGED},
+        errors=(NoSuchRoute,),
+    )
+    def get_console_file(self, request: Request, file: str) -> Answer:
+        """Get a file of the console."""
         if file not in load_files():
             raise NoSuchRoute(f"The console has no file {file!r}.")
         return self._unless_known(request, file)

@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
 from typing import Literal
 
+import msgspec
+
 from dynamo.api.multipart_form import (
     Form,
     FormPart,
@@ -25,15 +27,21 @@ from dynamo.api.multipart_form import (
     refuse_options,
 )
 from dynamo.api.object_response import (
+    FOUND,
+    READ_ERRORS,
+    READ_HEADERS,
     UNTYPED,
+    Binary,
     context_token,
+    describe_content,
     found_headers,
     serve_despite_replacement,
     serve_version,
 )
-from dynamo.api.parameters import CONTENT_TYPE_CHARS_MAX, read_attempt
+from dynamo.api.openapi.operation import Returned, about, describe
+from dynamo.api.parameters import CONTENT_TYPE_CHARS_MAX, RETRY, BucketName, FileName, read_attempt
 from dynamo.api.reading.metadata import CONTENT_ENCODING
-from dynamo.api.server.errors import Answer, json_answer
+from dynamo.api.server.errors import JSON, Answer, json_answer
 from dynamo.api.server.request import AuditNote, Request
 from dynamo.api.server.request_body import BufferedBody
 from dynamo.api.server.site import ApiRoutes
@@ -67,7 +75,19 @@ from dynamo.core.versions.names import (
     encode_segment,
 )
 from dynamo.core.versions.record import Context
-from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile
+from dynamo.errors import (
+    AccessDenied,
+    BadRequest,
+    BucketExists,
+    BucketFull,
+    BucketLocked,
+    FileExists,
+    NoSuchBucket,
+    NoSuchFile,
+    Replaced,
+    TooManyBuckets,
+    TooManyVersions,
+)
 
 Fields = Mapping[str, bytes]
 
@@ -80,6 +100,68 @@ _PACKED = {
     "compress": "application/x-compress",
 }
 """Media types of compressed files, by the name that `mimetypes` gives the compression."""
+
+
+class _BucketForm(msgspec.Struct):
+    name: BucketName
+
+
+class _FileForm(msgspec.Struct):
+    name: FileName
+    bucket: BucketName
+
+
+class _DeleteForm(_FileForm):
+    context: str = ""
+    """The context from `/read/file/`. Versions that this read has not seen stay."""
+
+
+class _CreateForm(_FileForm):
+    file: Binary
+    """The content, as a part with a file name. Send it last, so that it can be streamed."""
+
+
+class _UpdateForm(_DeleteForm, kw_only=True):
+    file: Binary
+    """The content, as a part with a file name. Send it last, so that it can be streamed."""
+
+
+class _Success(msgspec.Struct):
+    """The change is made."""
+
+    status: Literal["Success"]
+    node: str
+    """The node that did the request."""
+
+
+class _Written(_Success):
+    """The file is stored."""
+
+    vector_clocks: dict[str, dict[str, int]]
+    """The vector clock of the file on each node that had answered by then."""
+
+
+class _FoundFile(_Success):
+    """The file exists."""
+
+    url: str
+    """The path of its content."""
+
+    context: str
+    """Send this with an update or a delete, to replace just what you have read."""
+
+    vector_clocks: dict[str, dict[str, int]]
+    """The vector clock of the file on each node that had answered by then."""
+
+
+_MULTIPART = "multipart/form-data"
+_WRITE_ERRORS = (NoSuchBucket, Replaced, TooManyVersions)
+_SIBLINGS = {"X-Dynamo-Siblings": about(int, "The number of concurrent versions, if above 1.")}
+_MEMBERS = {JSON.decode(): dict[str, Literal["Live", "Down"]]}
+
+
+def _either_form(fields: type) -> dict[str, type]:
+    return {"application/x-www-form-urlencoded": fields, _MULTIPART: fields}
 
 
 class FormsApi:
@@ -95,7 +177,15 @@ class FormsApi:
         self._status = status
 
     @app.route("/create/bucket/", methods=["POST"])
+    @describe(
+        "Forms",
+        headers=RETRY,
+        body=_either_form(_BucketForm),
+        answers={200: _Success},
+        errors=(TooManyBuckets, BucketExists, Replaced),
+    )
     async def create_bucket(self, request: Request) -> Answer:
+        """Create a bucket."""
         name = _bucket(await _read(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
         request.access.require_making(name)
@@ -103,28 +193,60 @@ class FormsApi:
         node, _ = await self._coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer({"status": "Success", "node": host_of(node)})
+        return json_answer(_Success("Success", host_of(node)))
 
     @app.route("/delete/bucket/", methods=["POST"])
-    async def delete_bucket(self, request: Request) -> Answer:
+    @describe(
+        "Forms",
+        headers=RETRY,
+        body=_either_form(_BucketForm),
+        answers={200: _Success},
+        errors=(NoSuchBucket, BucketLocked, Replaced),
+    )
+    async def remove_bucket(self, request: Request) -> Answer:
+        """Delete a bucket with all its files."""
         name = _bucket(await _read(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
         await self._require(request, "DeleteBucket", name)
         node, _ = await self._coordinator.delete_bucket(
             name, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer({"status": "Success", "node": host_of(node)})
+        return json_answer(_Success("Success", host_of(node)))
 
     @app.route("/create/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        headers=RETRY,
+        body={_MULTIPART: _CreateForm},
+        answers={200: _Written},
+        errors=(FileExists, *_WRITE_ERRORS, BucketFull),
+    )
     async def create_file(self, request: Request) -> Answer:
+        """Store a file that does not exist yet."""
         return await self._store(request, "absent")
 
     @app.route("/update/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        headers=RETRY,
+        body={_MULTIPART: _UpdateForm},
+        answers={200: _Written},
+        errors=(*_WRITE_ERRORS, NoSuchFile, BucketFull),
+    )
     async def update_file(self, request: Request) -> Answer:
+        """Replace a file that exists."""
         return await self._store(request, "present")
 
     @app.route("/delete/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        headers=RETRY,
+        body=_either_form(_DeleteForm),
+        answers={200: _Success},
+        errors=(*_WRITE_ERRORS, NoSuchFile),
+    )
     async def delete_file(self, request: Request) -> Answer:
+        """Delete a file that exists."""
         fields = await _read(request)
         bucket, key = _bucket_and_key(fields)
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
@@ -141,10 +263,17 @@ class FormsApi:
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
-        return json_answer({"status": "Success", "node": host_of(written.coordinator)})
+        return json_answer(_Success("Success", host_of(written.coordinator)))
 
     @app.route("/read/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        body=_either_form(_FileForm),
+        answers={200: _FoundFile},
+        errors=(NoSuchBucket, NoSuchFile),
+    )
     async def read_file(self, request: Request) -> Answer:
+        """Get the context, the vector clocks and the URL of a file."""
         bucket, key = _bucket_and_key(await _read(request))
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
         await self._require(request, "read", bucket, key)
@@ -152,17 +281,25 @@ class FormsApi:
         found = await self._coordinator.get(bucket, key, options=_OPTIONS)
         if not found.record.siblings():
             raise NoSuchFile(bucket, key)
-        content = {
-            "status": "Success",
-            "node": host_of(found.coordinator),
-            "url": f"/file/{encode_segment(bucket)}/{encode_key(key)}",
-            "context": context_token(self._coordinator, found),
-            "vector_clocks": _vector_clocks(found.clocks),
-        }
+        content = _FoundFile(
+            status="Success",
+            node=host_of(found.coordinator),
+            url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
+            context=context_token(self._coordinator, found),
+            vector_clocks=_vector_clocks(found.clocks),
+        )
         return json_answer(content)
 
     @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
-    async def file(self, request: Request, bucket: str, key: str) -> Answer | None:
+    @describe(
+        "Forms",
+        headers=READ_HEADERS,
+        answers=describe_content({**FOUND, **_SIBLINGS}),
+        errors=(NoSuchFile, *READ_ERRORS),
+        has_head=True,
+    )
+    async def download_file(self, request: Request, bucket: str, key: str) -> Answer | None:
+        """Download a file. Of concurrent versions, this is the newest."""
         name = decode_bucket(bucket)
         path = decode_key(key)
         _refuse_options(request)
@@ -187,7 +324,9 @@ class FormsApi:
         return await serve_version(request, self._coordinator, found, newest, kind, headers)
 
     @app.route("/status/", methods=["GET", "POST"])
-    async def status(self, request: Request) -> Answer:
+    @describe("Forms", answers={200: Returned(_MEMBERS, "The state of each node, by name.")})
+    async def get_status(self, request: Request) -> Answer:
+        """List the nodes, and say which are up."""
         return json_answer(dict(self._status()))
 
     async def _store(self, request: Request, expect: Literal["absent", "present"]) -> Answer:
@@ -203,12 +342,7 @@ class FormsApi:
         with ExitStack() as scope:
             written = await self._write_form(request, form, expect, scope)
         clocks = _vector_clocks(written.clocks)
-        content = {
-            "status": "Success",
-            "node": host_of(written.coordinator),
-            "vector_clocks": clocks,
-        }
-        return json_answer(content)
+        return json_answer(_Written("Success", host_of(written.coordinator), clocks))
 
     async def _write_form(
         self, request: Request, form: Form, expect: Literal["absent", "present"], scope: ExitStack

@@ -28,7 +28,7 @@ from dynamo.coordinator.bodies.memory_budget import MemoryLease
 from dynamo.coordinator.requests import ByteSource
 from dynamo.errors import BadRequest, TooLarge
 
-OPTIONS = WRITE_OPTIONS | {"version"}
+OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
 """Query parameters of `/v1`. A form with a field of such a name is refused, not misunderstood."""
 PARTS_MAX = 32
 FIELD_BYTES_MAX = 20 * 1024

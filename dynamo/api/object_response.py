@@ -11,14 +11,16 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any
+from typing import Annotated, Any
 from wsgiref.handlers import format_date_time
 
 import msgspec
 
+from dynamo.api.openapi.operation import Named, Returned, about
+from dynamo.api.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.api.reading.conditions import OF_READS
 from dynamo.api.reading.metadata import STORED
-from dynamo.api.server.conditional import applies, evaluate, parse_range
+from dynamo.api.server.conditional import RangeNotSatisfiable, applies, evaluate, parse_range
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
 from dynamo.coordinator.coordinator import Coordinator
@@ -47,6 +49,41 @@ _NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
 _SANDBOX = (b"Content-Security-Policy", b"sandbox")
 
 Headers = list[tuple[bytes, bytes]]
+
+Binary = Annotated[str, msgspec.Meta(extra_json_schema={"format": "binary"})]
+ANY_CONTENT = {UNTYPED: Binary, "*/*": Any}
+"""The content of a file, for the description of a route."""
+
+COORDINATOR: Named = {"X-Dynamo-Coordinator": about(str, "The node that did the request.")}
+NODES: Named = {
+    **COORDINATOR,
+    "X-Dynamo-Replicas": about(str, "The nodes that had answered by then, with commas."),
+}
+FOUND: Named = {
+    **NODES,
+    "X-Dynamo-Context": about(str, "Send this with a write, to replace just what you have read."),
+}
+READ_HEADERS: Named = {
+    "Range": about(str, "One range of bytes, such as `bytes=0-1023`. Any other is ignored."),
+    "If-Range": about(str, "Send the whole file unless it has this ETag."),
+    **UNLESS_KNOWN,
+    "If-Match": about(str, "Answer with 412 unless the ETag is one of these."),
+    "If-Modified-Since": about(str, "Answer with 304 unless the file is newer than this date."),
+    "If-Unmodified-Since": about(str, "Answer with 412 if the file is newer than this date."),
+}
+READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
+
+
+def describe_content(more: Named) -> dict[int, Returned]:
+    """Return the answers of `serve_version`, for a route that adds these headers."""
+    headers = {**VERSION_TAG, "Last-Modified": about(str, "The time of the write."), **more}
+    covered = {"Content-Range": about(str, "`bytes FIRST-LAST/SIZE`")}
+    whole = "The file, with the Content-Type and the other headers that were stored with it."
+    return {
+        200: Returned(ANY_CONTENT, whole, headers),
+        206: Returned(ANY_CONTENT, "The range of the file.", headers | covered),
+        304: UNCHANGED,
+    }
 
 
 class ObjectReplaced(MissingChunks):

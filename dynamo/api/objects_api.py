@@ -9,8 +9,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Any, Literal
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Literal
 
 import attrs
 import msgspec
@@ -19,9 +19,16 @@ from msgspec import UNSET, UnsetType
 from dynamo.api.browser_guard import require_json
 from dynamo.api.json_body import decode_body
 from dynamo.api.object_response import (
+    ANY_CONTENT,
+    COORDINATOR,
+    FOUND,
+    NODES,
+    READ_ERRORS,
+    READ_HEADERS,
     UNTYPED,
     Headers,
     context_token,
+    describe_content,
     found_headers,
     header_value,
     node_headers,
@@ -29,11 +36,17 @@ from dynamo.api.object_response import (
     serve_version,
     timestamp,
 )
+from dynamo.api.openapi.operation import Named, Returned, about, describe
 from dynamo.api.parameters import (
     NO_PARAMETERS,
+    PAGE_LIMIT,
+    PREFIX,
     READ_OPTIONS,
-    REPLICAS_MAX,
+    RETRY,
+    VERSION_TAG,
     WRITE_OPTIONS,
+    Copies,
+    Moment,
     read_attempt,
     read_condition,
     read_count,
@@ -44,7 +57,15 @@ from dynamo.api.server.access import stored_rights
 from dynamo.api.server.errors import Answer, NoSuchVersion, answer_error, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
-from dynamo.api.write_headers import CONTEXT, PUT, read_small, read_upload, refuse_unheeded
+from dynamo.api.write_headers import (
+    CONTEXT,
+    CONTEXT_HEADERS,
+    FILE_HEADERS,
+    PUT,
+    read_small,
+    read_upload,
+    refuse_unheeded,
+)
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ListEntry, WriteResult
@@ -58,28 +79,62 @@ from dynamo.core.versions.names import (
     decode_key,
 )
 from dynamo.core.versions.record import Context, Version
-from dynamo.errors import BadRequest, NoSuchFile
+from dynamo.errors import (
+    BadRequest,
+    BucketExists,
+    BucketFull,
+    BucketLocked,
+    NoSuchFile,
+    PreconditionFailed,
+    Replaced,
+    SettingsFull,
+    TooManyBuckets,
+    TooManyVersions,
+)
 
 LIST_LIMIT_MAX = 1000
 PROPERTIES_BYTES_MAX = 4096
 
-_GET_PARAMETERS = READ_OPTIONS | {"version"}
-_LIST_PARAMETERS = READ_OPTIONS | {"prefix", "delimiter", "start_after", "limit"}
+_GET_PARAMETERS: Named = {
+    "version": about(str, "The id of one of several concurrent versions, or of an old version."),
+    **READ_OPTIONS,
+}
+_LIST_PARAMETERS: Named = {
+    **PREFIX,
+    "delimiter": about(str, "With `/`, the page has folders in place of the files in them."),
+    "start_after": about(str, "Only names behind this one. Give `next` of the last page."),
+    **PAGE_LIMIT,
+    **READ_OPTIONS,
+}
+_WRITE_ERRORS = (Replaced, TooManyVersions, PreconditionFailed)
+_VERSION: Named = {"X-Dynamo-Version": about(str, "The id of this version.")}
 
-_Count = Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)]
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes")]
 
 
-class _PropertiesBody(msgspec.Struct, forbid_unknown_fields=True):
-    """The properties that a request names. Null asks for the default."""
+class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
+    """The properties to change. Null asks for the default, and those that are left out stay."""
 
-    n: _Count | UnsetType | None = UNSET
-    r: _Count | Literal["quorum"] | UnsetType | None = UNSET
-    w: _Count | Literal["quorum"] | UnsetType | None = UNSET
+    n: Copies | UnsetType | None = UNSET
+    """The copies of each file."""
+
+    r: Copies | Literal["quorum"] | UnsetType | None = UNSET
+    """The copies that must answer a read."""
+
+    w: Copies | Literal["quorum"] | UnsetType | None = UNSET
+    """The copies that must confirm a write."""
+
     conflicts: Literal["siblings", "latest"] | UnsetType | None = UNSET
+    """Of concurrent versions, keep all or only the newest."""
+
     quorum: Literal["sloppy", "strict"] | UnsetType | None = UNSET
+    """`strict` counts only owners, and no nodes in their place."""
+
     public: Literal["read", "list"] | UnsetType | None = UNSET
+    """What everybody may do without a key. `list` includes `read`."""
+
     max_bytes: _Bytes | UnsetType | None = UNSET
+    """The size from which the bucket takes no more files."""
 
     def apply_to(self, present: BucketProperties) -> BucketProperties:
         """Return the properties with these changes. Raise `BadRequest` if they conflict."""
@@ -103,6 +158,93 @@ class _PropertiesBody(msgspec.Struct, forbid_unknown_fields=True):
         return wanted
 
 
+class _Bucket(msgspec.Struct):
+    """A bucket. A property that is null has the cluster's default."""
+
+    name: str
+    created: Moment
+    n: int | None
+    r: int | Literal["quorum"] | None
+    w: int | Literal["quorum"] | None
+    conflicts: Literal["siblings", "latest"]
+    quorum: Literal["sloppy", "strict"] | None
+    public: Literal["read", "list"] | None
+    max_bytes: int | None
+
+
+class _CountedBucket(_Bucket):
+    """A bucket with the number and the size of its files, which are null if nobody knows them."""
+
+    objects: int | None = None
+    bytes: int | None = None
+    exact: bool | None = None
+    """False if copies were missing or on their way when the files were counted."""
+
+    versions: int | UnsetType = UNSET
+    """All versions and delete markers. Only in a bucket with versioning."""
+
+
+class _Buckets(msgspec.Struct):
+    """The buckets that the client may see."""
+
+    buckets: list[_CountedBucket]
+
+
+class _ListedFile(msgspec.Struct, omit_defaults=True):
+    """A file in a listing, with its newest version."""
+
+    key: str
+    size: int
+    etag: str
+    modified: Moment
+    unreadable: bool = False
+    """True if no node that has answered has the content."""
+
+    versions: int = 1
+    """The number of concurrent versions."""
+
+
+class _FilePage(msgspec.Struct):
+    """A page of files and folders, ordered by the bytes of their names."""
+
+    objects: list[_ListedFile]
+    prefixes: Sequence[str]
+    """The folders, if the request has a delimiter."""
+
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
+
+
+class _StoredFile(msgspec.Struct):
+    """The version that a write has made."""
+
+    id: str
+    size: int
+    etag: str
+
+
+class _Sibling(msgspec.Struct):
+    """A version beside concurrent ones."""
+
+    id: str
+    """Get its content with `?version=`."""
+
+    node: str
+    modified: Moment
+    size: int
+    etag: str
+    clock: dict[str, int]
+    """The node that has named the version, and its counter."""
+
+
+class _Siblings(msgspec.Struct):
+    """The concurrent versions of a file, the newest first."""
+
+    versions: list[_Sibling]
+    context: str
+    """A write with this as its `X-Dynamo-Context` replaces all of them."""
+
+
 class ObjectsApi:
     """The routes `/v1/buckets` and `/v1/buckets/{bucket}/objects`."""
 
@@ -114,21 +256,34 @@ class ObjectsApi:
     # Buckets.
 
     @app.route("/v1/buckets", methods=["GET"])
+    @describe("Buckets", answers={200: _Buckets})
     async def list_buckets(self, request: Request) -> Answer:
+        """List the buckets."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self._coordinator.list_buckets() if request.access.sees(b)]
         totals = await self._coordinator.count_files(buckets)
-        return json_answer({"buckets": [_counted_json(bucket, totals) for bucket in buckets]})
+        return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
+    @describe(
+        "Buckets",
+        headers=RETRY,
+        body=_BucketChange,
+        answers={
+            200: Returned(_Bucket, "The bucket was there, and is now like this.", COORDINATOR),
+            201: Returned(_Bucket, "The bucket is new.", COORDINATOR),
+        },
+        errors=(TooManyBuckets, BucketExists, Replaced, SettingsFull),
+    )
     async def put_bucket(self, request: Request, bucket: str) -> Answer:
+        """Create a bucket, or change the properties that the body names."""
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         data = await read_small(request, PROPERTIES_BYTES_MAX, "bucket's properties")
         if data:
             require_json(request.head.fields)
-        sent = decode_body(data, _PropertiesBody, "bad_properties")
+        sent = decode_body(data, _BucketChange, "bad_properties")
         properties = sent.apply_to(BucketProperties(owner=request.access.key_id))
 
         def has_left() -> bool:
@@ -143,14 +298,23 @@ class ObjectsApi:
         return json_answer(_bucket_json(made), 201 if new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
+    @describe("Buckets", answers={200: _CountedBucket})
     async def get_bucket(self, request: Request, bucket: str) -> Answer:
+        """Get the properties and the size of a bucket."""
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         found = await self._coordinator.find_bucket(name)
         return json_answer(_counted_json(found, await self._coordinator.count_files([found])))
 
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
+    @describe(
+        "Buckets",
+        headers=RETRY,
+        answers={204: Returned(None, "The bucket is gone.", COORDINATOR)},
+        errors=(BucketLocked, Replaced),
+    )
     async def delete_bucket(self, request: Request, bucket: str) -> Answer:
+        """Delete a bucket with all its files."""
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
@@ -160,7 +324,9 @@ class ObjectsApi:
         return Answer(204, [(b"X-Dynamo-Coordinator", header_value(host_of(node)))])
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
+    @describe("Files", query=_LIST_PARAMETERS, answers={200: _FilePage})
     async def list_objects(self, request: Request, bucket: str) -> Answer:
+        """List the files of a bucket."""
         name = decode_bucket(bucket)
         given = read_query(request, _LIST_PARAMETERS)
         limit = read_count("limit", given.get("limit", str(LIST_LIMIT_MAX)), 10**9)
@@ -173,12 +339,25 @@ class ObjectsApi:
             options=read_options(given),
         )
         objects = [_listed_json(listed) for listed in page.objects]
-        return json_answer({"objects": objects, "prefixes": page.prefixes, "next": page.next})
+        return json_answer(_FilePage(objects, page.prefixes, page.next))
 
     # Objects.
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["PUT"])
+    @describe(
+        "Files",
+        query=WRITE_OPTIONS,
+        headers={**CONTEXT_HEADERS, **RETRY, **FILE_HEADERS},
+        body=ANY_CONTENT,
+        answers={200: Returned(_StoredFile, headers={**VERSION_TAG, **NODES})},
+        errors=(NoSuchFile, *_WRITE_ERRORS, BucketFull),
+    )
     async def put_object(self, request: Request, bucket: str, key: str) -> Answer:
+        """Store a file.
+
+        Without a context or a condition, it replaces the versions that the coordinating node knows.
+        Content-Type and each header `X-Dynamo-Meta-NAME` are stored with the file.
+        """
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         refuse_unheeded(request.head.fields, PUT)
@@ -198,11 +377,18 @@ class ObjectsApi:
         version = written.version
         assert version is not None, "a put makes a version"
         headers = [(b"ETag", b'"%s"' % version.etag.encode()), *_written_headers(written)]
-        content = {"id": version.id, "size": version.size, "etag": version.etag}
-        return json_answer(content, 200, headers)
+        return json_answer(_StoredFile(version.id, version.size, version.etag), 200, headers)
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
+    @describe(
+        "Files",
+        query=WRITE_OPTIONS,
+        headers={**CONTEXT_HEADERS, **RETRY},
+        answers={204: Returned(None, "The file is gone, or was not there.", NODES)},
+        errors=(NoSuchFile, *_WRITE_ERRORS),
+    )
     async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
+        """Delete a file."""
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
         refuse_unheeded(request.head.fields, CONTEXT)
@@ -220,7 +406,22 @@ class ObjectsApi:
         return Answer(204, _written_headers(written))
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
+    @describe(
+        "Files",
+        query=_GET_PARAMETERS,
+        headers=READ_HEADERS,
+        answers={
+            **describe_content({**_VERSION, **FOUND}),
+            300: Returned(_Siblings, headers=FOUND),
+        },
+        errors=(NoSuchFile, NoSuchVersion, *READ_ERRORS),
+        has_head=True,
+    )
     async def get_object(self, request: Request, bucket: str, key: str) -> Answer | None:
+        """Read a file.
+
+        The 404 for a file that is missing or deleted has an `X-Dynamo-Context` too.
+        """
         if not key:
             # The path ended in `/objects/`.
             return await self.list_objects(request, bucket)
@@ -276,38 +477,31 @@ class ObjectsApi:
         return self._coordinator.tokens.decode(token, found.bucket_id, key)
 
 
-def _bucket_json(bucket: Bucket) -> dict[str, Any]:
+def _bucket_json(bucket: Bucket) -> _Bucket:
     properties = bucket.properties
-    return {
-        "name": bucket.name,
-        "created": timestamp(bucket.created_ms),
-        "n": properties.n,
-        "r": properties.r,
-        "w": properties.w,
-        "conflicts": properties.conflicts,
-        "quorum": properties.quorum,
-        "public": properties.public,
-        "max_bytes": properties.max_bytes,
-    }
+    return _Bucket(
+        name=bucket.name,
+        created=timestamp(bucket.created_ms),
+        n=properties.n,
+        r=properties.r,
+        w=properties.w,
+        conflicts=properties.conflicts,
+        quorum=properties.quorum,
+        public=properties.public,
+        max_bytes=properties.max_bytes,
+    )
 
 
-def _counted_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> dict[str, Any]:
-    """Return a bucket with the number of its files and their size, None if nobody knows them."""
-    total = totals.get(bucket.name)
-    counted = dict.fromkeys(("objects", "bytes", "exact")) if total is None else attrs.asdict(total)
-    return {**_bucket_json(bucket), **counted}
+def _counted_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
+    counted = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
+    return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counted)
 
 
-def _listed_json(listed: ListEntry) -> dict[str, Any]:
-    content = {
-        "key": listed.key,
-        "size": listed.size,
-        "etag": listed.etag,
-        "modified": timestamp(listed.modified_ms),
-    }
-    if not listed.is_readable:
-        content["unreadable"] = True
-    return content if listed.versions == 1 else {**content, "versions": listed.versions}
+def _listed_json(listed: ListEntry) -> _ListedFile:
+    modified, is_unreadable = timestamp(listed.modified_ms), not listed.is_readable
+    return _ListedFile(
+        listed.key, listed.size, listed.etag, modified, is_unreadable, listed.versions
+    )
 
 
 def _written_headers(written: WriteResult) -> Headers:
@@ -328,14 +522,14 @@ def _choices(context: str, live: tuple[Version, ...], headers: Headers) -> Answe
     """
     names = short_names(version.actor for version in live)
     versions = [
-        {
-            "id": version.id,
-            "node": host_of(node_of(version.actor)),
-            "modified": timestamp(wall_ms_of(version.stamp)),
-            "size": version.size,
-            "etag": version.etag,
-            "clock": {names[version.actor]: version.counter},
-        }
+        _Sibling(
+            id=version.id,
+            node=host_of(node_of(version.actor)),
+            modified=timestamp(wall_ms_of(version.stamp)),
+            size=version.size,
+            etag=version.etag,
+            clock={names[version.actor]: version.counter},
+        )
         for version in live
     ]
-    return json_answer({"versions": versions, "context": context}, 300, headers)
+    return json_answer(_Siblings(versions, context), 300, headers)

@@ -1,13 +1,4 @@
-"""The API for operators: health, metrics, members, and the replicas of a key.
-
-GET /healthz                    200 if the process is up
-GET /readyz                     200 if the node can serve clients, else 503 and the reason
-GET /metrics                    metrics in Prometheus' text format
-GET /v1/cluster                 all known nodes, and the change of the ring in progress
-GET /v1/room                    used and free room, the largest buckets, growth, and a forecast
-GET /v1/ring/{bucket}/{key}     the key's partition and owners, and what each replica holds
-GET /v1/repair                  when each partition was last equal on all its owners
-"""
+"""The API for operators: health, metrics, members, and the replicas of a key."""
 
 from __future__ import annotations
 
@@ -17,6 +8,7 @@ from typing import Any, Literal, Protocol
 
 import attrs
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from dynamo.api.hosts.host_status import group_by_host, host_status
 from dynamo.api.hosts.metrics_pages import join_pages
@@ -24,6 +16,19 @@ from dynamo.api.hosts.processes import OwnProcesses
 from dynamo.api.member_json import host_json
 from dynamo.api.metrics import Metrics
 from dynamo.api.object_response import timestamp
+from dynamo.api.openapi.operation import Returned, describe
+from dynamo.api.operator_json import (
+    ClusterJson,
+    ComparedPartitionJson,
+    GossipJson,
+    HealthJson,
+    HeldVersionJson,
+    MemberEventJson,
+    PlacementJson,
+    RepairJson,
+    ReplicaJson,
+    RoomJson,
+)
 from dynamo.api.ring_api import change_json
 from dynamo.api.server.errors import JSON, RETRY_AFTER, Answer, json_answer
 from dynamo.api.server.request import Request
@@ -51,7 +56,7 @@ TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
 class RoomSource(Protocol):
     """The part of a node that knows the room of the cluster."""
 
-    async def report(self) -> dict[str, Any]:
+    async def report(self) -> RoomJson:
         """Return the answer of `GET /v1/room`."""
 
     async def count_for_metrics(self) -> None:
@@ -60,7 +65,7 @@ class RoomSource(Protocol):
 
 @attrs.define(eq=False)
 class OperatorApi:
-    """The routes for operators. The module's docstring lists them."""
+    """The routes for operators."""
 
     cluster_name: str
     view: Membership
@@ -102,25 +107,34 @@ class OperatorApi:
     app = ApiRoutes()
 
     @app.route("/healthz", methods=["GET"])
-    def healthz(self, request: Request) -> Answer:
-        return json_answer({"status": "up", **self._name(request)})
+    @describe("Node", answers={200: HealthJson})
+    def check_health(self, request: Request) -> Answer:
+        """Check that the process is up."""
+        return json_answer(HealthJson("up", node=self._name(request)))
 
     @app.route("/readyz", methods=["GET"])
-    def readyz(self, request: Request) -> Answer:
+    @describe(
+        "Node",
+        answers={200: HealthJson, 503: Returned(HealthJson, "The node cannot serve clients now.")},
+    )
+    def check_readiness(self, request: Request) -> Answer:
+        """Check that the node can serve clients."""
         why = self.why_not_ready()
         if why is not None:
-            content = {"status": "not ready", "problem": why.code, **self._name(request)}
+            content = HealthJson("not ready", why.code, self._name(request))
             if request.access.kind != "nobody":
-                content["detail"] = why.says
+                content.detail = why.says
             return json_answer(content, 503, [RETRY_AFTER])
-        return json_answer({"status": "ready", **self._name(request)})
+        return json_answer(HealthJson("ready", node=self._name(request)))
 
-    def _name(self, request: Request) -> dict[str, str]:
+    def _name(self, request: Request) -> str | UnsetType:
         """Return the node's name for an answer, unless the client is a stranger."""
-        return {} if request.access.kind == "nobody" else {"node": host_of(self.view.name)}
+        return UNSET if request.access.kind == "nobody" else host_of(self.view.name)
 
     @app.route("/metrics", methods=["GET"])
-    async def scrape(self, request: Request) -> Answer:
+    @describe("Node", answers={200: Returned({"text/plain": str}, "Prometheus' text format.")})
+    async def get_metrics(self, request: Request) -> Answer:
+        """Get the metrics of this node."""
         if self.room is not None:
             await self.room.count_for_metrics()
         me = self.view.name
@@ -131,46 +145,50 @@ class OperatorApi:
         return Answer(200, TEXT, join_pages(await self.processes.ask_all("metrics"), me))
 
     @app.route("/v1/room", methods=["GET"])
-    async def room_report(self, request: Request) -> Answer:
+    @describe("Cluster", answers={200: RoomJson})
+    async def get_room(self, request: Request) -> Answer:
+        """Get the used and the free room, the largest buckets, and a forecast."""
         return json_answer({} if self.room is None else await self.room.report())
 
     @app.route("/v1/cluster", methods=["GET"])
-    async def cluster(self, request: Request) -> Answer:
+    @describe("Cluster", answers={200: ClusterJson})
+    async def get_cluster(self, request: Request) -> Answer:
+        """Get all known nodes, and the change of the ring in progress."""
         await self.view.refresh()
         ring, hosts = self.view.ring, group_by_host(self.view.members())
-        return json_answer(
-            {
-                "cluster": self.cluster_name,
-                "node": host_of(self.view.name),
-                "process": self.view.name,
-                "ring_version": ring.version,
-                "members": [host_json(processes, ring) for processes in hosts.values()],
-                "change": change_json(self.view, self.changing, self.underway()),
-                "gossip": self._gossip(),
-                "oldest_protocol": self.view.protocol.oldest,
-                "access": self.access,
-                "warnings": self.warnings,
-            }
+        content = ClusterJson(
+            cluster=self.cluster_name,
+            node=host_of(self.view.name),
+            process=self.view.name,
+            ring_version=ring.version,
+            members=[host_json(processes, ring) for processes in hosts.values()],
+            change=change_json(self.view, self.changing, self.underway()),
+            gossip=self._gossip(),
+            oldest_protocol=self.view.protocol.oldest,
+            access=self.access,
+            warnings=self.warnings,
+        )
+        return json_answer(content)
+
+    def _gossip(self) -> GossipJson:
+        view, gossip = self.view, self.view.gossip
+        return GossipJson(
+            health_score=gossip.health_score,
+            suspected=view.suspected_members(),
+            packets={f"{way} {kind}": n for (way, kind), n in sorted(gossip.packets.items())},
+            bytes=dict(gossip.bytes),
+            dropped=dict(gossip.dropped),
+            counts=gossip.counters,
+            events=[
+                MemberEventJson(timestamp(int(each.at * 1000)), each.member, each.event, each.cause)
+                for each in view.events
+            ],
         )
 
-    def _gossip(self) -> dict[str, Any]:
-        """Return the state of the gossip protocol, which explains why a member counts as dead.
-
-        It is that of this process, and names members.
-        """
-        view, gossip = self.view, self.view.gossip
-        return {
-            "health_score": view.gossip.health_score,
-            "suspected": view.suspected_members(),
-            "packets": {f"{way} {kind}": n for (way, kind), n in sorted(gossip.packets.items())},
-            "bytes": dict(gossip.bytes),
-            "dropped": dict(gossip.dropped),
-            "counts": view.gossip.counters,
-            "events": [{**attrs.asdict(event), "at": _time(event.at)} for event in view.events],
-        }
-
     @app.route("/v1/repair", methods=["GET"])
-    async def compared(self, request: Request) -> Answer:
+    @describe("Node", answers={200: RepairJson})
+    async def get_repair(self, request: Request) -> Answer:
+        """Get the time at which each partition was last equal on all its owners."""
         parts = (await self.processes.ask_all("repair")).values()
         body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
         return Answer(200, [(b"Content-Type", JSON)], body)
@@ -179,15 +197,15 @@ class OperatorApi:
         """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
         before = b""
         for report in self.repair():
-            shown = {
-                "owners": hosts_of(report["owners"]),
-                "last_equal": _time(report["last_equal"]),
-            }
-            yield before + msgspec.json.encode({**report, **shown})
+            owners, equal = hosts_of(report["owners"]), _time(report["last_equal"])
+            shown = ComparedPartitionJson(report["id"], owners, equal, report["differing"])
+            yield before + msgspec.json.encode(shown)
             before = b","
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
-    async def where(self, request: Request, bucket: str, key: str) -> Answer:
+    @describe("Cluster", answers={200: PlacementJson})
+    async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
+        """Get the owners of a file, and the versions that each node holds."""
         name = decode_bucket(bucket)
         file = decode_key(key)
         partition, preference, replies = await self.coordinator.inspect(name, file)
@@ -206,14 +224,8 @@ class OperatorApi:
         ]
         owners = hosts_of(preference.owners)
         fallbacks = hosts_of(t.name for t in preference.targets if t.fallback_for)
-        return json_answer(
-            {
-                "partition": partition,
-                "preference": owners,
-                "stand_ins": [host for host in fallbacks if host not in owners],
-                "replicas": replicas,
-            }
-        )
+        stand_ins = [host for host in fallbacks if host not in owners]
+        return json_answer(PlacementJson(partition, owners, stand_ins, replicas))
 
 
 def _time(seconds: float | None) -> str | None:
@@ -232,45 +244,41 @@ def _host_replica_json(
     replies: Mapping[str, InspectReply | Exception],
     names: Mapping[str, str],
     is_latest: bool,
-) -> dict[str, Any]:
+) -> ReplicaJson:
     """Return what a node holds of a key, or why it is not known.
 
     `replies` has those of all members that were asked. `names` has the name to show for each actor.
     """
     asked = {name: reply for name, reply in replies.items() if host_of(name) == host}
     liveness = host_status(processes).liveness if processes else "dead"
-    told: dict[str, Any] = {"name": host, "liveness": liveness}
+    told = ReplicaJson(name=host, liveness=liveness)
     if len(processes) > 1:
-        told["processes"] = list(asked)
+        told.processes = list(asked)
     if answers := [reply for reply in asked.values() if not isinstance(reply, Exception)]:
         kept_for = hosts_of(owner for reply in answers for owner in reply.hint_for)
         record = _record_of(answers, is_latest)
-        return {
-            **told,
-            **_record_json(record, names),
-            "hint_for": [owner for owner in kept_for if owner != host],
-            "last_exchange": _time(answers[0].exchanged),
-        }
+        told.versions = _versions_json(record, names)
+        told.context = {names[actor]: n for actor, n in record.context.items()}
+        told.hint_for = [owner for owner in kept_for if owner != host]
+        told.last_exchange = _time(answers[0].exchanged)
+        return told
     name, error = next(iter(asked.items()))
     why = str(error) if isinstance(error, DynamoError) else "gave no answer in time"
     if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
         why = f"its process {index_of(name) + 1} is away"
-    told["error"] = why
-    return {**told, "versions": [], "context": {}, "hint_for": [], "last_exchange": None}
+    told.error = why
+    return told
 
 
-def _record_json(record: Record, names: Mapping[str, str]) -> dict[str, Any]:
-    return {
-        "versions": [
-            {
-                "id": version.id,
-                "clock": {names[version.actor]: version.counter},
-                "modified": timestamp(wall_ms_of(version.stamp)),
-                "size": version.size,
-                "etag": version.etag,
-            }
-            for version in record.siblings()
-            if not is_delete_marker(version)
-        ],
-        "context": {names[actor]: n for actor, n in record.context.items()},
-    }
+def _versions_json(record: Record, names: Mapping[str, str]) -> list[HeldVersionJson]:
+    return [
+        HeldVersionJson(
+            id=version.id,
+            clock={names[version.actor]: version.counter},
+            modified=timestamp(wall_ms_of(version.stamp)),
+            size=version.size,
+            etag=version.etag,
+        )
+        for version in record.siblings()
+        if not is_delete_marker(version)
+    ]

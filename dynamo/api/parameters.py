@@ -10,9 +10,12 @@ from __future__ import annotations
 import hashlib
 import math
 import re
-from collections.abc import Container, Mapping
-from typing import Literal
+from collections.abc import Collection, Container, Mapping
+from typing import Annotated, Literal
 
+from msgspec import Meta
+
+from dynamo.api.openapi.operation import Named, Returned, about
 from dynamo.api.server.conditional import is_tag_list, write_condition
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import Attempt, RequestOptions
@@ -22,18 +25,69 @@ from dynamo.core.query import (
     parse_query,
 )
 from dynamo.core.versions.conditions import Condition, with_guard
+from dynamo.core.versions.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.core.versions.record import RETRY_KEY_BYTES
 from dynamo.errors import BadRequest, NotOffered
-
-READ_OPTIONS = frozenset(("n", "r", "timeout", "quorum"))
-WRITE_OPTIONS = frozenset(("n", "r", "w", "timeout", "quorum"))
-NO_PARAMETERS: frozenset[str] = frozenset()
 
 REPLICAS_MAX = 1024
 TIMEOUT_SECONDS_MAX = 3600.0
 PARAMETERS_MAX = 32
 CONTENT_TYPE_CHARS_MAX = 255
 RETRY_KEY_CHARS_MAX = 255
+
+BucketName = Annotated[
+    str,
+    Meta(
+        description="The name of a bucket: at most 255 bytes, without slashes.",
+        max_length=BUCKET_BYTES_MAX,
+        min_length=1,
+        pattern=r"^[^/\x00-\x1f\x7f-\x9f]+$",
+    ),
+]
+FileName = Annotated[
+    str,
+    Meta(
+        description="The name of a file: at most 1024 bytes. It may have slashes.",
+        max_length=KEY_BYTES_MAX,
+        min_length=1,
+        pattern=r"^[^\x00]+$",
+    ),
+]
+Copies = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
+Moment = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
+"""A time in an answer, as `timestamp` writes it."""
+
+NO_PARAMETERS: Named = {}
+READ_OPTIONS: Named = {
+    "n": about(Copies, "The copies of the file. Each option defaults to that of the bucket."),
+    "r": about(Copies | Literal["quorum"], "The copies that must answer. `quorum` is a majority."),
+    "quorum": about(
+        Literal["sloppy", "strict"], "`strict` counts only owners, and no nodes in their place."
+    ),
+    "timeout": about(float, "Seconds to wait for the copies.", gt=0, le=TIMEOUT_SECONDS_MAX),
+}
+WRITE_OPTIONS: Named = {
+    **READ_OPTIONS,
+    "w": about(Copies | Literal["quorum"], "The copies that must be on disk before the answer."),
+}
+PREFIX: Named = {"prefix": about(str, "Only names that begin with this.")}
+PAGE_LIMIT: Named = {
+    "limit": about(
+        int, "The most entries in the page. Above 1000 it counts as 1000.", ge=1, lt=10**9
+    )
+}
+
+RETRY: Named = {
+    "Idempotency-Key": about(
+        str,
+        "Any text that is the same in all tries of one request. A retry then has no second effect.",
+        min_length=1,
+        max_length=RETRY_KEY_CHARS_MAX,
+    )
+}
+UNLESS_KNOWN: Named = {"If-None-Match": about(str, "Answer with 304 if the ETag is one of these.")}
+VERSION_TAG: Named = {"ETag": about(str, "A text in quotes that changes with the content.")}
+UNCHANGED = Returned(None, "The client has this content already.", VERSION_TAG)
 
 _DEFAULTS = RequestOptions()
 _NUMBER = re.compile(r"[0-9]{1,9}", re.ASCII)
@@ -51,7 +105,7 @@ def read_pairs(encoded: bytes, code: str) -> Parameters:
     return parse_query(encoded)
 
 
-def read_query(request: Request, allowed: frozenset[str]) -> dict[str, str]:
+def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
     """Return the query parameters by name. Refuse those that are not in `allowed`."""
     query = request.head.query
     if not query:

@@ -1,23 +1,45 @@
-"""The problems of a node, as JSON.
-
-GET /v1/problems    each problem, what it means for files, and what to do about it
-"""
+"""The problems of a node, as JSON."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 import attrs
+import msgspec
 
 from dynamo.api.object_response import timestamp
+from dynamo.api.openapi.operation import describe
+from dynamo.api.parameters import Moment
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
-from dynamo.core.problems.snapshot import Partitions, Problem
+from dynamo.core.problems.snapshot import Partitions, Problem, Remedy, Severity
 
 Problems = list[tuple[Problem, float]]
 """The problems, the worst first. Each has the time it began, in seconds since the epoch."""
+
+
+class _Problem(msgspec.Struct):
+    code: str
+    """A stable word for programs."""
+
+    severity: Severity
+    since: Moment
+    about: str
+    """The node, task, zone or target that has the problem."""
+
+    says: str
+    means: str
+    """The consequences for files and clients."""
+
+    do: tuple[Remedy, ...]
+
+
+class ProblemsJson(msgspec.Struct):
+    """The problems, the worst first, and the state of the partitions."""
+
+    problems: list[_Problem]
+    partitions: Partitions
 
 
 @attrs.define(eq=False)
@@ -32,25 +54,26 @@ class ProblemsApi:
     app = ApiRoutes()
 
     @app.route("/v1/problems", methods=["GET"])
-    async def listed(self, request: Request) -> Answer:
+    @describe("Cluster", answers={200: ProblemsJson})
+    async def list_problems(self, request: Request) -> Answer:
+        """List the problems, what each means for files, and what to do about it."""
         if self.refresh is not None:
             await self.refresh()
         return json_answer(problems_json(self.problems(), self.partitions()))
 
 
-def problems_json(problems: Problems, partitions: Partitions) -> dict[str, Any]:
+def problems_json(problems: Problems, partitions: Partitions) -> ProblemsJson:
     """Return the answer of `/v1/problems`."""
-    listed = [_problem_json(problem, since) for problem, since in problems]
-    return {"problems": listed, "partitions": attrs.asdict(partitions)}
+    return ProblemsJson([_problem_json(problem, since) for problem, since in problems], partitions)
 
 
-def _problem_json(problem: Problem, since: float) -> dict[str, Any]:
-    return {
-        "code": problem.code,
-        "severity": problem.severity,
-        "since": timestamp(int(since * 1000)),
-        "about": problem.about,
-        "says": problem.says,
-        "means": problem.means,
-        "do": problem.do,
-    }
+def _problem_json(problem: Problem, since: float) -> _Problem:
+    return _Problem(
+        code=problem.code,
+        severity=problem.severity,
+        since=timestamp(int(since * 1000)),
+        about=problem.about,
+        says=problem.says,
+        means=problem.means,
+        do=problem.do,
+    )

@@ -1,13 +1,5 @@
 """The API for changes of the ring: plan one, decommission this node, remove a dead node.
 
-    GET /v1/ring/plan?CHANGE    how much data a change would move, and how long that would take.
-                                CHANGE is one of join=NAME, leave=NAME, remove=NAME,
-                                weight=NAME:2 and zone=NAME:z2
-    POST /v1/cluster/leave      begin to take this node out of the ring. The body may be
-                                {"force": true}, or {"cancel": true} to stay after all
-    POST /v1/cluster/remove     begin to take a dead member out of the ring. The body is
-                                {"name": NAME}, and may have "force" as well
-
 A plan needs a whole ring to be computed, which takes many seconds for a thousand nodes. This
 happens outside the reactor's thread, for one plan at a time.
 """
@@ -16,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from math import inf
-from typing import Any
+from typing import Any, Literal
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
 from dynamo.api.json_body import read_json
+from dynamo.api.openapi.operation import Named, about, describe
 from dynamo.api.parameters import DECIMAL, read_count, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
@@ -40,15 +33,15 @@ from dynamo.core.layout.change_plan import (
     plan,
     why_not,
 )
-from dynamo.core.layout.layout import Layout
+from dynamo.core.layout.data_requirements import Moving
+from dynamo.core.layout.layout import Layout, Stage
 from dynamo.core.ring.hosts import by_host, host_of, hosts_of
 from dynamo.core.ring.ring import RingMember
-from dynamo.errors import BadRequest, NotReady, Overloaded, Refused
+from dynamo.errors import BadRequest, NoSuchMember, NotReady, Overloaded, Refused
 from dynamo.interfaces import ClusterView, MemberStatus, RingChangeControl, RingChangeStatus
 from dynamo.storage.disk.worker_threads import Run
 
 CHANGES: tuple[Kind, ...] = ("join", "leave", "remove", "weight", "zone")
-PARAMETERS = frozenset((*CHANGES, "limit"))
 MOVES_LISTED = 1000
 """Moves that a plan lists unless the client sets `limit`."""
 MOVES_LISTED_MAX = 2**20 * 16
@@ -56,14 +49,103 @@ NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
 """A joining node that no member knows yet, with the default zone and weight."""
 
 
+PARAMETERS: Named = {
+    "join": about(str, "The name of a node that would join.", min_length=1),
+    "leave": about(str, "The name of a node that would leave.", min_length=1),
+    "remove": about(str, "The name of a dead node that would be removed.", min_length=1),
+    "weight": about(str, "`NAME:2` for a new weight. Beside `join`, only the number."),
+    "zone": about(str, "`NAME:z2` for a new zone. Beside `join`, only the zone."),
+    "limit": about(int, "The most moves to list. By default 1000.", ge=1, le=MOVES_LISTED_MAX),
+}
+_REFUSED = Refused(
+    "change_under_way", "Another change must end first. Other codes name other reasons."
+)
+
+
 class _Leave(msgspec.Struct, forbid_unknown_fields=True):
     cancel: bool = False
+    """True to stay after all."""
+
     force: bool = False
+    """True to go on although fewer nodes than copies would be left."""
 
 
 class _Remove(msgspec.Struct, forbid_unknown_fields=True):
     name: str
     force: bool = False
+    """True to go on although fewer nodes than copies would be left."""
+
+
+class _StartedChange(msgspec.Struct):
+    """The change has begun. `/v1/cluster` shows its progress."""
+
+    status: Literal["Success"]
+    node: str
+    layout: int
+    stage: Stage
+    detail: str
+
+
+class RingChangeJson(msgspec.Struct):
+    """A change of the ring that is in progress."""
+
+    layout: int
+    stage: Stage
+    joining: list[str]
+    leaving: list[str]
+    regrouping: list[str]
+    """Nodes that get another number of processes."""
+
+    waits_for: list[str]
+    """Sentences that say what holds the change up."""
+
+    missing: list[str]
+    """Nodes that are down, and without which the change cannot go on."""
+
+    transfers: list[Moving]
+    partitions_left: int
+    bytes: int
+    """Bytes copied so far."""
+
+    seconds_left: float | None
+
+
+class _Move(msgspec.Struct, rename={"source": "from", "target": "to"}):
+    partition: int
+    source: str | None
+    """None if no owner is up."""
+
+    target: str
+    bytes: int
+
+
+class _RingVersions(msgspec.Struct):
+    now: str
+    then: str
+
+
+class _Plan(msgspec.Struct):
+    """The estimated cost of a change of the ring."""
+
+    moves: list[_Move]
+    more: int
+    """Moves that are not listed."""
+
+    bytes: int
+    lowest_copies: int
+    """The fewest copies that any partition has before, during or after the change."""
+
+    seconds: float
+    moved_share: float
+    """The part of all copies that moves."""
+
+    ideal_share: float
+    """The least that any placement would move."""
+
+    moved_to_ideal: float | None
+    ring_version: _RingVersions
+    why_not: str | None
+    """Why the change would be refused now."""
 
 
 @attrs.define(eq=False)
@@ -92,7 +174,14 @@ class RingApi:
     app = ApiRoutes()
 
     @app.route("/v1/ring/plan", methods=["GET"])
-    async def plan(self, request: Request) -> Answer:
+    @describe(
+        "Cluster",
+        query=PARAMETERS,
+        answers={200: _Plan},
+        errors=(NoSuchMember, Refused("already_member", "The node is in the ring already.")),
+    )
+    async def plan_change(self, request: Request) -> Answer:
+        """Estimate what a change of the ring would move. Name exactly one change."""
         given = read_query(request, PARAMETERS)
         change = read_change(given)
         limit = read_count("limit", given.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
@@ -125,7 +214,11 @@ class RingApi:
         return json_answer(_plan_json(made, why))
 
     @app.route("/v1/cluster/leave", methods=["POST"])
-    async def leave(self, request: Request) -> Answer:
+    @describe(
+        "Cluster", body=_Leave, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+    )
+    async def leave_cluster(self, request: Request) -> Answer:
+        """Begin to take this node out of the ring, or let it stay after all."""
         asked = await read_json(request, _Leave)
         if asked.cancel and asked.force:
             raise BadRequest("bad_body", "Either cancel or force, not both.")
@@ -140,7 +233,11 @@ class RingApi:
         )
 
     @app.route("/v1/cluster/remove", methods=["POST"])
-    async def remove(self, request: Request) -> Answer:
+    @describe(
+        "Cluster", body=_Remove, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+    )
+    async def remove_member(self, request: Request) -> Answer:
+        """Begin to take a dead node out of the ring."""
         asked = await read_json(request, _Remove)
         return self._answer_started(
             await self._wait_for_start(
@@ -173,13 +270,9 @@ class RingApi:
             raise Refused(refused.code, f"{refused} {_until(present)}".rstrip()) from None
 
     def _answer_started(self, layout: Layout, what: str) -> Answer:
-        content = {
-            "status": "Success",
-            "node": host_of(self.view.name),
-            "layout": layout.version,
-            "stage": layout.stage,
-            "detail": f"{what}. GET /v1/cluster shows the progress under `change`.",
-        }
+        detail = f"{what}. GET /v1/cluster shows the progress under `change`."
+        node = host_of(self.view.name)
+        content = _StartedChange("Success", node, layout.version, layout.stage, detail)
         return json_answer(content, 202)
 
     async def _compute_plan(self, work: Callable[[], ChangePlan]) -> ChangePlan:
@@ -201,7 +294,7 @@ class RingApi:
 
 def change_json(
     view: ClusterView, changing: RingChangeControl | None, underway: RingChangeStatus
-) -> dict[str, Any] | None:
+) -> RingChangeJson | None:
     """Return the JSON that describes the change of the ring in progress, or None."""
     layout = layout_of(view)
     if layout.stage == "steady":
@@ -210,34 +303,31 @@ def change_json(
     coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
     waits = [] if changing is None else changing.waits_for()
     missing = [] if changing is None else hosts_of(changing.missing_members())
-    return {
-        "layout": layout.version,
-        "stage": layout.stage,
-        "joining": [host for host in coming if host not in going],
-        "leaving": [host for host in going if host not in coming],
-        "regrouping": [host for host, names in coming.items() if going.get(host, names) != names],
-        "waits_for": waits if missing else [*waits, *underway.waits_for],
-        "missing": missing,
-        "transfers": [
+    return RingChangeJson(
+        layout=layout.version,
+        stage=layout.stage,
+        joining=[host for host in coming if host not in going],
+        leaving=[host for host in going if host not in coming],
+        regrouping=[host for host, names in coming.items() if going.get(host, names) != names],
+        waits_for=waits if missing else [*waits, *underway.waits_for],
+        missing=missing,
+        transfers=[
             msgspec.structs.replace(move, source=host_of(move.source), target=host_of(move.target))
             for move in underway.transfers
         ],
-        "partitions_left": underway.partitions_left,
-        "bytes": underway.bytes,
-        "seconds_left": None if missing else underway.seconds_left,
-    }
+        partitions_left=underway.partitions_left,
+        bytes=underway.bytes,
+        seconds_left=None if missing else underway.seconds_left,
+    )
 
 
-def _until(change: Mapping[str, Any] | None) -> str:
-    """Return sentences on what a change of the ring waits for, and when it should end.
-
-    `change` is its JSON.
-    """
+def _until(change: RingChangeJson | None) -> str:
+    """Return sentences on what a change of the ring waits for, and when it should end."""
     if change is None:
         return ""
-    left = change["seconds_left"]
+    left = change.seconds_left
     end = "" if left is None else f"The change under way is expected to end in {left:.0f} s."
-    return " ".join([*change["waits_for"], end]).strip()
+    return " ".join([*change.waits_for, end]).strip()
 
 
 def layout_of(view: ClusterView) -> Layout:
@@ -311,28 +401,23 @@ def _rates(underway: RingChangeStatus) -> Rates:
     return Rates(inf, measured) if measured > 0 else Rates(KEYS_PER_S, BYTES_PER_S)
 
 
-def _plan_json(made: ChangePlan, why: str | None) -> dict[str, Any]:
+def _plan_json(made: ChangePlan, why: str | None) -> _Plan:
     ratio = made.ratio
-    return {
-        "moves": [
-            {
-                "partition": m.partition,
-                "from": m.source and host_of(m.source),
-                "to": host_of(m.target),
-                "bytes": m.bytes,
-            }
+    return _Plan(
+        moves=[
+            _Move(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
             for m in made.moves
         ],
-        "more": made.moved - len(made.moves),
-        "bytes": made.bytes,
-        "lowest_copies": made.lowest_copies,
-        "seconds": made.seconds,
-        "moved_share": round(made.moved_share, 6),
-        "ideal_share": round(made.ideal_share, 6),
-        "moved_to_ideal": None if ratio is None else round(ratio, 3),
-        "ring_version": {"now": made.now, "then": made.then},
-        "why_not": why,
-    }
+        more=made.moved - len(made.moves),
+        bytes=made.bytes,
+        lowest_copies=made.lowest_copies,
+        seconds=made.seconds,
+        moved_share=round(made.moved_share, 6),
+        ideal_share=round(made.ideal_share, 6),
+        moved_to_ideal=None if ratio is None else round(ratio, 3),
+        ring_version=_RingVersions(made.now, made.then),
+        why_not=why,
+    )
 
 
 def _bad(detail: str) -> BadRequest:

@@ -1,7 +1,5 @@
 """The overview of the ring, for pictures and programs.
 
-GET /v1/ring    the owners of each partition, now and after the change of the ring in progress
-
 A large ring has too many partitions to list. Then each row of the answer stands for several of
 them, and shows the one with the most owners down. So the answer also depends on which members are
 up. It has an ETag, which changes with the answer.
@@ -15,7 +13,8 @@ from typing import Any
 
 import msgspec
 
-from dynamo.api.parameters import NO_PARAMETERS, read_query
+from dynamo.api.openapi.operation import Returned, describe
+from dynamo.api.parameters import NO_PARAMETERS, UNCHANGED, UNLESS_KNOWN, VERSION_TAG, read_query
 from dynamo.api.server.conditional import evaluate
 from dynamo.api.server.errors import JSON, Answer
 from dynamo.api.server.request import Request
@@ -25,6 +24,20 @@ from dynamo.core.ring.hosts import host_of
 from dynamo.core.ring.overview import ROWS_MAX, partitions_to_show
 from dynamo.core.ring.ring import Ring
 from dynamo.interfaces import ClusterView
+
+
+class _RingOverview(msgspec.Struct):
+    """The owners of the partitions. In a large ring, each row stands for several partitions."""
+
+    version: str
+    partitions: int
+    copies: int
+    members: list[str]
+    owners: list[list[int]]
+    """For each partition, the positions of its owners in `members`."""
+
+    next_owners: list[list[int]] | None
+    """The same after the change of the ring in progress, None if there is none."""
 
 
 class RingOverviewApi:
@@ -39,7 +52,13 @@ class RingOverviewApi:
         """The last answer: its ETag and its body."""
 
     @app.route("/v1/ring", methods=["GET"])
-    async def overview(self, request: Request) -> Answer:
+    @describe(
+        "Cluster",
+        headers=UNLESS_KNOWN,
+        answers={200: Returned(_RingOverview, headers=VERSION_TAG), 304: UNCHANGED},
+    )
+    async def get_ring(self, request: Request) -> Answer:
+        """Get the owners of each partition."""
         read_query(request, NO_PARAMETERS)
         if self._drawn[0] != self._etag(*self._state()):
             await self._page.get()
@@ -79,14 +98,14 @@ class RingOverviewApi:
             yield b""
         names = {host_of(m.name) for each in (ring, coming) if each for m in each.members}
         numbers = {name: number for number, name in enumerate(sorted(names))}
-        content = {
-            "version": ring.version,
-            "partitions": ring.partitions,
-            "copies": ring.copies,
-            "members": list(numbers),
-            "owners": _rows(ring, partitions, numbers),
-            "next_owners": None if coming is None else _rows(coming, partitions, numbers),
-        }
+        content = _RingOverview(
+            version=ring.version,
+            partitions=ring.partitions,
+            copies=ring.copies,
+            members=list(numbers),
+            owners=_rows(ring, partitions, numbers),
+            next_owners=None if coming is None else _rows(coming, partitions, numbers),
+        )
         self._drawn = self._etag(ring, coming, away), msgspec.json.encode(content)
 
 

@@ -20,6 +20,7 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 
+from dynamo.api.openapi.operation import Named, about
 from dynamo.api.parameters import CONTENT_TYPE_CHARS_MAX, refuse_conditional_write
 from dynamo.api.reading.digests import CheckedBody, Claim, decode_digest
 from dynamo.api.reading.metadata import STORED, read_meta
@@ -73,6 +74,24 @@ PUT = FILE | CONTEXT
 FORM = frozenset((META_PREFIX,))
 """Headers that have an effect on a request whose form contains the file."""
 NOTHING: frozenset[bytes] = frozenset()
+
+CONTEXT_HEADERS: Named = {
+    "X-Dynamo-Context": about(
+        str, "The context of a read. The write replaces only the versions that the read has seen."
+    ),
+    "If-Match": about(str, "Only if the file has one of these ETags in quotes. `*`: if it exists."),
+    "If-None-Match": about(str, "Only if the file has none of these ETags. `*`: if it is missing."),
+}
+"""`CONTEXT`, for the description of a route."""
+FILE_HEADERS: Named = {
+    **{name.decode(): about(str, "Stored, and sent with the file.") for name in STORED.values()},
+    "Content-MD5": about(str, "The MD5 that the body must have, in base64."),
+    "X-Dynamo-SHA256": about(
+        str, "The SHA-256 that the body must have, in hex.", pattern="^[0-9a-fA-F]{64}$"
+    ),
+    "Content-Digest": about(str, "`sha-256=:BASE64:` or `md5=:BASE64:` of the body (RFC 9530)."),
+}
+"""The usual ones of `FILE`, for the description of a route."""
 
 _DEMAND = re.compile(
     rb"content-|(repr-)?digest\Z|x-dynamo-|x-(http-)?method|x-copy-from|x-delete-(at|after)|x-object-meta-"

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
+from dynamo.api.events.events_api import HappeningJson
 from dynamo.api.hosts.host_status import host_statuses
 from dynamo.api.object_response import timestamp
 from dynamo.cluster.membership import Membership
@@ -87,12 +88,9 @@ class Journal:
     def _add(self, reporter: str, report: HappeningReport) -> None:
         if self._repeats.is_repeat(reporter, report):
             return
-        told = {
-            "at": timestamp(int(report.at * 1000)),
-            "node": report.node,
-            "kind": report.kind,
-            "text": report.text,
-        }
+        told = HappeningJson(
+            timestamp(int(report.at * 1000)), report.node, report.kind, report.text
+        )
         self.events.add_happening("happened", msgspec.json.encode(told), report.at)
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.api.metrics import Gauge
 from dynamo.api.object_response import timestamp
+from dynamo.api.operator_json import BucketSizeJson, DisksJson, GrowthJson, RoomJson, RoomSampleJson
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
 from dynamo.core.ring.hosts import host_of, hosts_of
 from dynamo.core.room import DAY_S, MemberDisk, find_capacity
@@ -79,7 +79,7 @@ class RoomWatch:
         self._largest = sorted(found.items(), key=lambda item: (-item[1].bytes, item[0]))
         return sum(total.bytes for total in found.values()) if found or not buckets else None
 
-    async def report(self) -> dict[str, Any]:
+    async def report(self) -> RoomJson:
         """Return the answer of `GET /v1/room`. What nobody knows is None."""
         view, history = self.totals.view, self.store.history
         await view.refresh()
@@ -89,25 +89,25 @@ class RoomWatch:
         growth = None if used is None else history.growth(now, used)
         told = {disk.node for disk in disks}
         past = [(sample.at, sample.files) for sample in history.until(now)]
-        return {
-            "used": used,
-            "fits": capacity and capacity.fits,
-            "copies": self._copies(),
-            "disks": capacity and {"size": capacity.size, "free": capacity.free},
-            "not_counted": [host for host in self._hosts() if host not in told],
-            "growth": growth and {"bytes": growth[0], "days": round(growth[1] / DAY_S, 3)},
-            "full_in_seconds": capacity and capacity.full_in_s,
-            "full_first": capacity and capacity.full_first,
-            "buckets": [
-                {"name": name, "bytes": total.bytes, "objects": total.objects}
+        return RoomJson(
+            used=used,
+            fits=None if capacity is None else capacity.fits,
+            copies=self._copies(),
+            disks=None if capacity is None else DisksJson(capacity.size, capacity.free),
+            not_counted=[host for host in self._hosts() if host not in told],
+            growth=None if growth is None else GrowthJson(growth[0], round(growth[1] / DAY_S, 3)),
+            full_in_seconds=None if capacity is None else capacity.full_in_s,
+            full_first=None if capacity is None else capacity.full_first,
+            buckets=[
+                BucketSizeJson(name, total.bytes, total.objects)
                 for name, total in self._largest[:LISTED_MAX]
             ],
-            "bucket_count": len(self._largest),
-            "history": [
-                {"at": timestamp(int(at * 1000)), "used": size}
+            bucket_count=len(self._largest),
+            history=[
+                RoomSampleJson(timestamp(int(at * 1000)), size)
                 for at, size in (past if used is None else [*past, (now, used)])
             ],
-        }
+        )
 
     def _copies(self) -> int:
         return min(self.totals.defaults.n, len(self._hosts()))

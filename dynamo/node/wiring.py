@@ -32,6 +32,7 @@ from dynamo.api.hosts.host_status import host_statuses
 from dynamo.api.metrics import Metrics
 from dynamo.api.node_metrics import status
 from dynamo.api.objects_api import ObjectsApi
+from dynamo.api.openapi.openapi_api import OpenApi
 from dynamo.api.operator_api import OperatorApi
 from dynamo.api.problems_api import ProblemsApi
 from dynamo.api.ring_api import RingApi
@@ -300,7 +301,7 @@ def build_apis(
     )
     keys_api = KeysApi(keys, coordinator, agreed_clock)
     s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
-    return (
+    apps = (
         FormsApi(coordinator, partial(status, view)).app,
         ObjectsApi(coordinator).app,
         VersionsApi(coordinator).app,
@@ -318,6 +319,7 @@ def build_apis(
         ).app,
         *_state_apis(self_check, journal, streams),
     )
+    return (*apps, OpenApi(apps, aside).app)
 
 
 def _state_apis(

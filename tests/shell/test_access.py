@@ -66,6 +66,8 @@ ALL = frozenset(CLIENTS)
 ROWS: dict[str, frozenset[str]] = {
     "GET /": ALL,
     "GET /console/<rest:file>": ALL,
+    "GET /openapi.json": ALL,
+    "GET /v1": ALL,
     "GET /healthz": ALL,
     "GET /readyz": ALL,
     "GET /metrics": frozenset(("admin", "metrics")),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+import msgspec
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -170,13 +171,13 @@ def test_a_member_is_described_with_its_traffic_and_start() -> None:
         bytes=0,
         hints=0,
     )
-    told = member_json(member, ring)
+    told = msgspec.structs.asdict(member_json(member, ring))
     new = ("version", "started", "disk", "requests_per_second", "p99", "failed_last_hour")
     assert {told[name] for name in new} == {None}
     assert (told["name"], told["partitions"]) == ("n1", 8)
     disk, traffic = DiskSpace(100, 40), TrafficReport(2.5, 0.1, 3)
     known = attrs.evolve(member, version="1.2", started=1.5, disk=disk, traffic=traffic)
-    told = member_json(known, ring)
+    told = msgspec.structs.asdict(member_json(known, ring))
     assert [told[name] for name in new] == [
         "1.2",
         "1970-01-01T00:00:01.500Z",

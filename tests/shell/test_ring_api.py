@@ -518,5 +518,5 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
     view.layout = Layout(9, 1, new, old, False)
     told = change_json(view, None, RingChangeStatus())
     assert told is not None
-    assert (told["stage"], told["joining"], told["leaving"]) == ("going", ["e", "f"], ["a"])
-    assert told["waits_for"] == []
+    assert (told.stage, told.joining, told.leaving) == ("going", ["e", "f"], ["a"])
+    assert told.waits_for == []

@@ -1,27 +1,18 @@
-"""The API for access keys and their rights.
-
-POST /v1/keys                            make a key; its secret is in this answer only
-GET /v1/keys                             all keys, with their rights
-DELETE /v1/keys/{id}                     revoke a key for good, and say which members know it
-GET /v1/buckets/{bucket}/keys            the keys that have a right in a bucket
-PUT /v1/buckets/{bucket}/keys/{id}       give a key a right: {"right": "read|write|owner"}
-DELETE /v1/buckets/{bucket}/keys/{id}    take rights away; ?right= and ?prefix= choose among them
-POST /v1/links                           make a link with which anybody can read or write one file
-"""
+"""The API for access keys, their rights, and links that need no key."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import urlencode
 
-import attrs
 import msgspec
 
 from dynamo.api.json_body import read_json
 from dynamo.api.object_response import timestamp
-from dynamo.api.parameters import NO_PARAMETERS, read_attempt, read_query
+from dynamo.api.openapi.operation import Named, Returned, about, describe
+from dynamo.api.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import AuditNote, Request
 from dynamo.api.server.site import ApiRoutes
@@ -38,7 +29,7 @@ from dynamo.core.versions.names import (
     encode_key,
     encode_segment,
 )
-from dynamo.errors import AccessDenied, BadRequest
+from dynamo.errors import AccessDenied, BadRequest, NoSuchKey, Replaced, SettingsFull
 
 PREFIX_BYTES_MAX = 400
 """A right is stored under a name that contains its prefix. A row's key has at most 511 bytes."""
@@ -49,18 +40,31 @@ _LINK_SECONDS = msgspec.Meta(
 )
 
 
+_KEY_ID: Named = {"key_id": about(str, "The id of an access key.")}
+_CHOICE_OF_RIGHTS: Named = {
+    "right": about(RightName, "Take away only this right."),
+    "prefix": about(str, "Take away only the rights for this prefix."),
+}
+
+
 class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
     name: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    """A name for people."""
+
     expires: str | None = None
-    """A time as in RFC 3339."""
+    """A time as in RFC 3339, from which the key is refused."""
 
     create_buckets: bool = False
+    """True if the key may create buckets, which it then owns."""
+
     email: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    """An address by which ACLs of S3 can name the key."""
 
 
 class _NewRight(msgspec.Struct, forbid_unknown_fields=True):
     right: RightName
     prefix: str | None = None
+    """Only for the files whose names begin with this."""
 
 
 class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
@@ -69,8 +73,73 @@ class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
     version: str | None = None
     """The id of a sibling. None for the file as it is when the link is used."""
 
-    method: str = "GET"
+    method: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["GET", "PUT"]})] = "GET"
     seconds: Annotated[int, _LINK_SECONDS] = 3600
+
+
+class _RightOfKey(msgspec.Struct):
+    bucket: str
+    right: RightName
+    prefix: str | None
+
+
+class KeyJson(msgspec.Struct):
+    """An access key with its rights."""
+
+    id: str
+    name: str
+    expires: Moment | None
+    create_buckets: bool
+    email: str | None
+    rights: list[_RightOfKey]
+
+
+class _MadeKey(KeyJson):
+    """A new access key."""
+
+    secret: str
+    """No other answer has it."""
+
+
+class _Keys(msgspec.Struct):
+    """All access keys, by name."""
+
+    keys: list[KeyJson]
+
+
+class _RevokedKey(msgspec.Struct):
+    """The key is revoked for good."""
+
+    id: str
+    known_to: tuple[str, ...]
+    """The members that refuse the key now."""
+
+    unknown_to: tuple[str, ...]
+    """Members that are away. They learn of it before they serve a client with a key again."""
+
+
+class _RightInBucket(msgspec.Struct):
+    """The right of an access key in a bucket."""
+
+    key: str
+    right: RightName
+    prefix: str | None
+
+
+class _Rights(msgspec.Struct):
+    """The access keys that may use a bucket."""
+
+    owner: str | None
+    rights: list[_RightInBucket]
+
+
+class _Link(msgspec.Struct):
+    """A URL with which anybody can read or write one file."""
+
+    url: str
+    method: str
+    until: Moment | None
+    """None if the node asks for no keys, so that the link has no end."""
 
 
 class KeysApi:
@@ -84,45 +153,68 @@ class KeysApi:
         self._keys, self._coordinator, self._wall_clock = keys, coordinator, wall_clock
 
     @app.route("/v1/keys", methods=["POST"])
-    async def make(self, request: Request) -> Answer:
+    @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(SettingsFull,))
+    async def create_key(self, request: Request) -> Answer:
+        """Create an access key."""
         wanted = await read_json(request, _NewKey)
         expires = None if wanted.expires is None else _time_ms(wanted.expires)
         made = await self._keys.make(
             wanted.name, expires, create_buckets=wanted.create_buckets, email=wanted.email
         )
         request.audit_note = AuditNote(target=made.id, is_change=True)
-        content = {"id": made.id, "secret": made.secret, **self.describe(made.id)}
+        content = _MadeKey(**msgspec.structs.asdict(self.describe(made.id)), secret=made.secret)
         return json_answer(content, 201, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
-    def listed(self, request: Request) -> Answer:
+    @describe("Keys", answers={200: _Keys})
+    def list_keys(self, request: Request) -> Answer:
+        """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
         keys = self._keys.table.keys
         ordered = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
-        return json_answer({"keys": [self.describe(key_id) for key_id in ordered]})
+        return json_answer(_Keys([self.describe(key_id) for key_id in ordered]))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
-    async def revoke(self, request: Request, key_id: str) -> Answer:
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        headers=RETRY,
+        answers={200: _RevokedKey},
+        errors=(NoSuchKey, Replaced),
+    )
+    async def revoke_key(self, request: Request, key_id: str) -> Answer:
+        """Revoke an access key."""
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         name = decode_path(key_id.encode())
         revoked = await self._keys.revoke(
             name, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer({"id": name, **attrs.asdict(revoked)})
+        return json_answer(_RevokedKey(name, revoked.known_to, revoked.unknown_to))
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    async def holders(self, request: Request, bucket: str) -> Answer:
+    @describe("Keys", answers={200: _Rights})
+    async def list_rights(self, request: Request, bucket: str) -> Answer:
+        """List the rights in a bucket."""
         read_query(request, NO_PARAMETERS)
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
         rights = [
-            {"key": right.key_id, "right": right.right, "prefix": right.prefix or None}
+            _RightInBucket(right.key_id, right.right, right.prefix or None)
             for right in self._keys.table.rights(found.bucket_id)
         ]
-        return json_answer({"owner": self._keys.table.owner_of(found) or None, "rights": rights})
+        return json_answer(_Rights(self._keys.table.owner_of(found) or None, rights))
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
-    async def allow(self, request: Request, bucket: str, key_id: str) -> Answer:
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        headers=RETRY,
+        body=_NewRight,
+        answers={200: _RightInBucket},
+        errors=(NoSuchKey, Replaced, SettingsFull),
+    )
+    async def give_right(self, request: Request, bucket: str, key_id: str) -> Answer:
+        """Give an access key a right in a bucket."""
         found = await self._coordinator.find_bucket(decode_bucket(bucket))
         wanted = await read_json(request, _NewRight)
         prefix = wanted.prefix or ""
@@ -138,11 +230,20 @@ class KeysApi:
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
-        return json_answer({"key": holder, "right": wanted.right, "prefix": prefix or None})
+        return json_answer(_RightInBucket(holder, wanted.right, prefix or None))
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
-    async def disallow(self, request: Request, bucket: str, key_id: str) -> Answer:
-        given = read_query(request, frozenset(("right", "prefix")))
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        query=_CHOICE_OF_RIGHTS,
+        headers=RETRY,
+        answers={204: Returned(None, "The key does not have these rights any more.")},
+        errors=(NoSuchKey, Replaced),
+    )
+    async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
+        """Take away the rights of an access key in a bucket."""
+        given = read_query(request, _CHOICE_OF_RIGHTS)
         refuse_unheeded(request.head.fields)
         if given.get("right", "read") not in RIGHTS:
             raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
@@ -156,7 +257,9 @@ class KeysApi:
         return Answer(204, [])
 
     @app.route("/v1/links", methods=["POST"])
-    async def link(self, request: Request) -> Answer:
+    @describe("Keys", body=_NewLink, answers={200: _Link})
+    async def create_link(self, request: Request) -> Answer:
+        """Make a link to one file, signed with the client's access key."""
         wanted = await read_json(request, _NewLink)
         bucket, key = check_bucket(wanted.bucket), check_key(wanted.key)
         if wanted.method not in ("GET", "PUT"):
@@ -182,29 +285,29 @@ class KeysApi:
         else:
             until = None  # Everybody may do everything, so the link needs no signature.
             url += b"?" + urlencode(query).encode() if query else b""
-        return json_answer({"url": url.decode("latin-1"), "method": wanted.method, "until": until})
+        return json_answer(_Link(url.decode("latin-1"), wanted.method, until))
 
-    def describe(self, key_id: str) -> dict[str, Any]:
+    def describe(self, key_id: str) -> KeyJson:
         """Return a key and its rights, as they are told to clients."""
         key, buckets = self._keys.table.keys[key_id], self._keys.buckets.buckets.by_id
         rights = [
-            {"bucket": bucket.name, "right": "owner", "prefix": None}
+            _RightOfKey(bucket.name, "owner", None)
             for bucket in buckets.values()
             if self._keys.table.owner_of(bucket) == key_id
         ]
         rights += [
-            {"bucket": buckets[r.bucket_id].name, "right": r.right, "prefix": r.prefix or None}
+            _RightOfKey(buckets[r.bucket_id].name, r.right, r.prefix or None)
             for r in self._keys.table.rights(key_id=key_id)
             if r.bucket_id in buckets
         ]
-        return {
-            "id": key_id,
-            "name": key.name,
-            "expires": None if key.expires_ms is None else timestamp(key.expires_ms),
-            "create_buckets": key.create_buckets,
-            "email": key.email or None,
-            "rights": rights,
-        }
+        return KeyJson(
+            id=key_id,
+            name=key.name,
+            expires=None if key.expires_ms is None else timestamp(key.expires_ms),
+            create_buckets=key.create_buckets,
+            email=key.email or None,
+            rights=rights,
+        )
 
 
 def _time_ms(text: str) -> int:

@@ -40,6 +40,8 @@ _FORMS = (
 NEEDS: dict[tuple[str, str], Need] = {
     ("GET", "/"): "greeting",
     ("GET", "/console/<rest:file>"): "nothing",
+    ("GET", "/openapi.json"): "nothing",
+    ("GET", "/v1"): "greeting",
     ("GET", "/healthz"): "greeting",
     ("GET", "/readyz"): "greeting",
     ("GET", "/metrics"): "metrics",

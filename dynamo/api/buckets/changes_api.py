@@ -1,32 +1,60 @@
-"""The feed of a bucket's changes.
-
-GET /v1/buckets/{bucket}/changes?after=POSITION&wait=SECONDS&prefix=&limit=
-
-It needs an access key with the right to list these files.
-"""
+"""The feed of a bucket's changes."""
 
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import Literal
 
 import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
 
 from dynamo.api.buckets.versions_api import bucket_name
 from dynamo.api.object_response import timestamp
-from dynamo.api.parameters import read_count, read_query
+from dynamo.api.openapi.operation import Named, about, describe
+from dynamo.api.parameters import PAGE_LIMIT, PREFIX, Moment, read_count, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
 from dynamo.core.feed.changes import PAGE_MAX, Change, Feed
 from dynamo.core.versions.names import check_prefix
-from dynamo.errors import AccessDenied, BadRequest
+from dynamo.errors import AccessDenied, BadRequest, PositionExpired
 
 WAIT_S_MAX = 60.0
 """Seconds after which a reader gets an empty page, even if it would wait longer."""
 
-_PARAMETERS = frozenset(("after", "wait", "prefix", "limit"))
+_PARAMETERS: Named = {
+    "after": about(str, "`next` of the last page. `0` begins with all files. By default: now."),
+    "wait": about(float, "Seconds to wait for a change. Above 60 it counts as 60.", ge=0, lt=10**9),
+    **PREFIX,
+    **PAGE_LIMIT,
+}
 _SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,20})?")
+
+
+class _Change(msgspec.Struct):
+    """The state of a file after it has changed. Only a stored file has a size and an ETag."""
+
+    key: str
+    event: Literal["stored", "deleted"]
+    version: str | None
+    time: Moment
+    order: int
+    """Of two changes of a file, the newer one has the higher number."""
+
+    size: int | UnsetType = UNSET
+    etag: str | UnsetType = UNSET
+
+
+class _ChangePage(msgspec.Struct):
+    """Changes of files. One may come more than once."""
+
+    changes: list[_Change]
+    next: str
+    """The `after` for the next request."""
+
+    more: bool
+    """True if more changes are there already."""
 
 
 @attrs.define(eq=False)
@@ -38,7 +66,12 @@ class ChangesApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/changes", methods=["GET"])
-    async def changes(self, request: Request, bucket: str) -> Answer:
+    @describe("Changes", query=_PARAMETERS, answers={200: _ChangePage}, errors=(PositionExpired,))
+    async def list_changes(self, request: Request, bucket: str) -> Answer:
+        """Read the changes of a bucket, or wait for the next one.
+
+        This needs an access key with the right to list these files, also in a public bucket.
+        """
         if request.access.kind == "nobody":
             # A reader makes the nodes keep a log and tombstones.
             raise AccessDenied("access_denied", "The feed of a bucket needs an access key.")
@@ -57,18 +90,13 @@ class ChangesApi:
         request.access.confirm()
         request.access.require("list", name, prefix)
         changes = [_change_json(change) for change in page.changes]
-        return json_answer({"changes": changes, "next": page.next, "more": page.has_more})
+        return json_answer(_ChangePage(changes, page.next, page.has_more))
 
 
-def _change_json(change: Change) -> dict[str, Any]:
+def _change_json(change: Change) -> _Change:
     version = change.version
-    content = {
-        "key": change.key,
-        "event": change.event,
-        "version": None if version is None else change.version_id or version.id,
-        "time": timestamp(change.time_ms),
-        "order": change.order,
-    }
+    version_id = None if version is None else change.version_id or version.id
+    content = _Change(change.key, change.event, version_id, timestamp(change.time_ms), change.order)
     if version is not None and change.event == "stored":
-        content["size"], content["etag"] = version.size, version.etag
+        content.size, content.etag = version.size, version.etag
     return content

@@ -1,17 +1,15 @@
-"""The state of webhooks and copies: what is sent where, how far behind, and what has failed.
-
-GET /v1/deliveries                     of all buckets
-GET /v1/buckets/{bucket}/deliveries    of one bucket
-"""
+"""The state of webhooks and copies: what is sent where, how far behind, and what has failed."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
 import attrs
+import msgspec
 
 from dynamo.api.buckets.versions_api import bucket_name
 from dynamo.api.metrics import Gauge
+from dynamo.api.openapi.operation import describe
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
@@ -20,6 +18,12 @@ from dynamo.core.delivery.deliveries import DeliveryStatus
 from dynamo.delivery.service import DeliveryService
 
 _LABELS = ("kind", "target")
+
+
+class _Deliveries(msgspec.Struct):
+    """The state of each webhook and mirror."""
+
+    deliveries: list[DeliveryStatus]
 
 
 @attrs.define(eq=False)
@@ -32,14 +36,18 @@ class DeliveriesApi:
     app = ApiRoutes()
 
     @app.route("/v1/deliveries", methods=["GET"])
-    async def of_all(self, request: Request) -> Answer:
+    @describe("Changes", answers={200: _Deliveries})
+    async def list_all_deliveries(self, request: Request) -> Answer:
+        """Get the state of the webhooks and mirrors of all buckets."""
         await self.coordinator.list_buckets()  # A node that has not joined would tell of none.
-        return json_answer({"deliveries": await self.deliveries.describe()})
+        return json_answer(_Deliveries(await self.deliveries.describe()))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
-    async def of_bucket(self, request: Request, bucket: str) -> Answer:
+    @describe("Changes", answers={200: _Deliveries})
+    async def list_deliveries(self, request: Request, bucket: str) -> Answer:
+        """Get the state of the webhooks and mirrors of a bucket."""
         found = await self.coordinator.find_bucket(bucket_name(bucket))
-        return json_answer({"deliveries": await self.deliveries.describe(found.name)})
+        return json_answer(_Deliveries(await self.deliveries.describe(found.name)))
 
 
 def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:

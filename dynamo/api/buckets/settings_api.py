@@ -1,8 +1,5 @@
 """The settings of a bucket that S3 clients set too: versioning, expiry, CORS and encryption.
 
-GET /v1/buckets/{bucket}/settings
-PUT /v1/buckets/{bucket}/settings    changes the settings that it names, all or none
-
 Each setting needs the right that S3 asks for it. Lifecycle rules that `expiry` and `old_versions`
 cannot express are shown as `other_rules`, and stay as they are.
 """
@@ -18,9 +15,10 @@ import attrs
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from dynamo.api.buckets.versions_api import bucket_name, versioning_word
+from dynamo.api.buckets.versions_api import Versioning, bucket_name, versioning_word
 from dynamo.api.json_body import read_json
-from dynamo.api.parameters import NO_PARAMETERS, read_attempt, read_query
+from dynamo.api.openapi.operation import describe
+from dynamo.api.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
@@ -28,6 +26,7 @@ from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.secrets.encryption import DOCUMENT as ENCRYPTION
 from dynamo.core.access import cors
 from dynamo.core.access.bucket_rules import rules_of
+from dynamo.core.access.cors import CorsRule
 from dynamo.core.retention.lifecycle import (
     LIFECYCLE,
     Filter,
@@ -39,7 +38,7 @@ from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.core.versions.file_versions import VERSIONING, versioning_of
 from dynamo.core.versions.names import KEY_BYTES_MAX
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, Replaced, SettingsFull
 
 RULES_MAX = 1000
 XML_TEXT = re.compile(r"[^\x00-\x08\x0b\x0c\x0e-\x1f]*")
@@ -69,7 +68,7 @@ class _Expiry(msgspec.Struct, forbid_unknown_fields=True):
     prefix: Annotated[str, Meta(max_length=KEY_BYTES_MAX)] = ""
 
 
-class _Cors(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
+class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
     """A rule in which a misspelt field is refused."""
 
 
@@ -78,11 +77,13 @@ _EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with days from 1 on'
 _CORS = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
 
 
-class _Changes(msgspec.Struct, forbid_unknown_fields=True):
+class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
+    """Settings of a bucket. Those that are left out stay as they are."""
+
     versioning: Literal["on", "paused", "off"] | UnsetType = UNSET
     old_versions: Annotated[_OldVersions, Meta(description=_OLD)] | UnsetType | None = UNSET
     expiry: Annotated[list[_Expiry], Meta(description=_EXPIRY)] | UnsetType = UNSET
-    cors: Annotated[list[_Cors], Meta(description=_CORS)] | UnsetType = UNSET
+    cors: Annotated[list[_NewCorsRule], Meta(description=_CORS)] | UnsetType = UNSET
     encryption: bool | UnsetType = UNSET
 
     def documents(self, properties: BucketProperties) -> dict[str, str]:
@@ -126,6 +127,36 @@ class _Changes(msgspec.Struct, forbid_unknown_fields=True):
         return rules
 
 
+class _ExpiryRule(msgspec.Struct):
+    days: int
+    prefix: str
+
+
+class _KeptVersions(msgspec.Struct):
+    days: int | None
+    kept: int | None
+
+
+class _Settings(msgspec.Struct):
+    """The settings of a bucket. The answer to a change has only those that the change names."""
+
+    versioning: Versioning | UnsetType = UNSET
+    old_versions: _KeptVersions | UnsetType | None = UNSET
+    """How long old versions stay, None for ever."""
+
+    expiry: list[_ExpiryRule] | UnsetType = UNSET
+    other_rules: list[str] | UnsetType = UNSET
+    """The ids of lifecycle rules that `expiry` and `old_versions` cannot express."""
+
+    cors: Sequence[CorsRule] | UnsetType = UNSET
+    encryption: bool | UnsetType = UNSET
+    locks: bool | UnsetType = UNSET
+    """True if files can be locked (S3's Object Lock)."""
+
+    public_by_policy: bool | UnsetType = UNSET
+    public_blocked: bool | UnsetType = UNSET
+
+
 @attrs.define(eq=False)
 class SettingsApi:
     """The route `/v1/buckets/{bucket}/settings`."""
@@ -135,7 +166,9 @@ class SettingsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
-    async def get(self, request: Request, bucket: str) -> Answer:
+    @describe("Buckets", answers={200: _Settings})
+    async def get_settings(self, request: Request, bucket: str) -> Answer:
+        """Get the settings of a bucket: versioning, expiry, CORS and encryption."""
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
@@ -144,9 +177,17 @@ class SettingsApi:
         return json_answer(_settings_json(found))
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["PUT"])
-    async def put(self, request: Request, bucket: str) -> Answer:
+    @describe(
+        "Buckets",
+        headers=RETRY,
+        body=_SettingsChange,
+        answers={200: _Settings},
+        errors=(Replaced, SettingsFull),
+    )
+    async def change_settings(self, request: Request, bucket: str) -> Answer:
+        """Change the settings that the body names, all of them or none."""
         name = bucket_name(bucket)
-        changes = await read_json(request, _Changes, DOCUMENTS_BYTES_MAX)
+        changes = await read_json(request, _SettingsChange, DOCUMENTS_BYTES_MAX)
         await self.coordinator.find_bucket(name)
         named = [setting for setting in _ACTIONS if getattr(changes, setting) is not UNSET]
         for setting in named or _ACTIONS:
@@ -155,24 +196,27 @@ class SettingsApi:
             name, changes.documents, attempt=read_attempt(request), left=request.has_client_left
         )
         settings = _settings_json(changed)
-        return json_answer({setting: settings[setting] for setting in named})
+        return json_answer(_Settings(**{each: getattr(settings, each) for each in named}))
 
 
-def _settings_json(bucket: Bucket) -> dict[str, Any]:
+def _settings_json(bucket: Bucket) -> _Settings:
     properties, access = bucket.properties, rules_of(bucket)
     rules = decode_rules(properties.document(LIFECYCLE))
     old = _rule_of_old_versions(rules)
-    return {
-        "versioning": versioning_word(properties),
-        "old_versions": old and {"days": old.noncurrent_days, "kept": old.noncurrent_kept},
-        "expiry": [_expiry_of(rule) for rule in rules if _is_expiry(rule)],
-        "other_rules": [rule.id for rule in rules if rule is not old and not _is_expiry(rule)],
-        "cors": cors.decode_rules(properties.document(cors.CORS)),
-        "encryption": bool(properties.document(ENCRYPTION)),
-        "locks": can_lock(properties),
-        "public_by_policy": access.is_public,
-        "public_blocked": access.block.restrict_public_buckets,
-    }
+    expiry = (_expiry_of(rule) for rule in rules if _is_expiry(rule))
+    return _Settings(
+        versioning=versioning_word(properties),
+        old_versions=None
+        if old is None
+        else _KeptVersions(old.noncurrent_days, old.noncurrent_kept),
+        expiry=[_ExpiryRule(each.days, each.prefix) for each in expiry],
+        other_rules=[rule.id for rule in rules if rule is not old and not _is_expiry(rule)],
+        cors=cors.decode_rules(properties.document(cors.CORS)),
+        encryption=bool(properties.document(ENCRYPTION)),
+        locks=can_lock(properties),
+        public_by_policy=access.is_public,
+        public_blocked=access.block.restrict_public_buckets,
+    )
 
 
 def _versioning_text(wanted: str, properties: BucketProperties) -> str:

@@ -1,19 +1,18 @@
 """Old versions of files, in buckets with versioning.
 
-GET /v1/buckets/{bucket}/versions/{key}   the versions of a file, the newest first
-GET /v1/buckets/{bucket}/deleted          the deleted files and folders in one folder
-
-Both need the right that S3 asks for a listing of versions.
+Both routes need the right that S3 asks for a listing of versions.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import attrs
+import msgspec
 
 from dynamo.api.object_response import timestamp
-from dynamo.api.parameters import read_count, read_query
+from dynamo.api.openapi.operation import Named, about, describe
+from dynamo.api.parameters import PAGE_LIMIT, Moment, read_count, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
@@ -24,7 +23,47 @@ from dynamo.core.versions.file_versions import FileVersion, is_id, versioning_of
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
 from dynamo.errors import BadRequest, NoSuchFile
 
-_STATES = {"": "off", "Enabled": "on", "Suspended": "paused"}
+Versioning = Literal["off", "on", "paused"]
+
+_STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
+_NEXT_PAGE: Named = {"start_after": about(str, "`next` of the last page.")}
+_OF_VERSIONS: Named = {**_NEXT_PAGE, **PAGE_LIMIT}
+_OF_DELETED: Named = {"prefix": about(str, "The folder, such as `photos/`."), **_NEXT_PAGE}
+
+
+class _Version(msgspec.Struct):
+    id: str
+    modified: Moment
+    latest: bool
+    deleted: bool
+    """True for a delete marker, which has no size and no ETag."""
+
+    size: int | None
+    etag: str | None
+
+
+class _VersionPage(msgspec.Struct):
+    """Versions of a file, the newest first."""
+
+    versioning: Versioning
+    versions: list[_Version]
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
+
+
+class _DeletedFile(msgspec.Struct):
+    key: str
+    deleted: Moment
+
+
+class _DeletedPage(msgspec.Struct):
+    """Deleted files and folders that can be restored."""
+
+    versioning: Versioning
+    objects: list[_DeletedFile]
+    prefixes: list[str]
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
 
 
 @attrs.define(eq=False)
@@ -36,9 +75,11 @@ class VersionsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
-    async def versions(self, request: Request, bucket: str, key: str) -> Answer:
+    @describe("Versions", query=_OF_VERSIONS, answers={200: _VersionPage}, errors=(NoSuchFile,))
+    async def list_versions(self, request: Request, bucket: str, key: str) -> Answer:
+        """List the versions of a file."""
         name, path = bucket_name(bucket), check_key(decode_path(key.encode()))
-        given = read_query(request, frozenset(("start_after", "limit")))
+        given = read_query(request, _OF_VERSIONS)
         after = given.get("start_after", "")
         if after and not is_id(after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
@@ -55,21 +96,23 @@ class VersionsApi:
         own = [each for each in page.versions if each.key == path]
         if not own and not after:
             raise NoSuchFile(name, path)
-        content = {
-            "versioning": versioning_word(found.properties),
-            "versions": [_version_json(each) for each in own[:limit]],
-            "next": own[limit - 1].id if len(own) > limit else None,
-        }
+        content = _VersionPage(
+            versioning=versioning_word(found.properties),
+            versions=[_version_json(each) for each in own[:limit]],
+            next=own[limit - 1].id if len(own) > limit else None,
+        )
         return json_answer(content)
 
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
-    async def deleted(self, request: Request, bucket: str) -> Answer:
-        name, given = bucket_name(bucket), read_query(request, frozenset(("prefix", "start_after")))
+    @describe("Versions", query=_OF_DELETED, answers={200: _DeletedPage})
+    async def list_deleted(self, request: Request, bucket: str) -> Answer:
+        """List the deleted files and folders in one folder."""
+        name, given = bucket_name(bucket), read_query(request, _OF_DELETED)
         prefix, after = given.get("prefix", ""), given.get("start_after", "")
         found = await self.coordinator.find_bucket(name)
         state = versioning_word(found.properties)
         if state == "off":
-            return json_answer({"versioning": state, "objects": [], "prefixes": [], "next": None})
+            return json_answer(_DeletedPage(state, [], [], None))
         asked: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
         page = await self.coordinator.list_versions(
             name, start_after=(after, ""), limit=PAGE, **asked
@@ -83,12 +126,11 @@ class VersionsApi:
         # If rules have removed all content of a file, only its delete marker is left.
         kept = {last} | {each.key for each in page.versions if not each.is_delete_marker}
         objects = [
-            {"key": each.key, "deleted": timestamp(written_ms(each))}
+            _DeletedFile(each.key, timestamp(written_ms(each)))
             for each in page.versions
             if each.is_latest and each.is_delete_marker and each.key in kept
         ]
-        content = {"versioning": state, "objects": objects, "prefixes": gone, "next": last or None}
-        return json_answer(content)
+        return json_answer(_DeletedPage(state, objects, gone, last or None))
 
 
 def bucket_name(encoded: str) -> str:
@@ -96,18 +138,18 @@ def bucket_name(encoded: str) -> str:
     return check_bucket(decode_path(encoded.encode()))
 
 
-def versioning_word(properties: BucketProperties) -> str:
+def versioning_word(properties: BucketProperties) -> Versioning:
     """Return the state of a bucket's versioning: "off", "on" or "paused"."""
     return _STATES[versioning_of(properties)]
 
 
-def _version_json(found: FileVersion) -> dict[str, Any]:
+def _version_json(found: FileVersion) -> _Version:
     has_content = found.version.is_readable and not found.is_delete_marker
-    return {
-        "id": found.id,
-        "modified": timestamp(written_ms(found)),
-        "latest": found.is_latest,
-        "deleted": found.is_delete_marker,
-        "size": found.version.size if has_content else None,
-        "etag": found.version.etag if has_content else None,
-    }
+    return _Version(
+        id=found.id,
+        modified=timestamp(written_ms(found)),
+        latest=found.is_latest,
+        deleted=found.is_delete_marker,
+        size=found.version.size if has_content else None,
+        etag=found.version.etag if has_content else None,
+    )

@@ -16,7 +16,7 @@ import attrs
 import msgspec
 
 from dynamo.api.hosts.host_status import group_by_host
-from dynamo.api.member_json import host_json, traffic_json
+from dynamo.api.member_json import MemberJson, host_json, traffic_json
 from dynamo.api.problems_api import Problems, problems_json
 from dynamo.cluster.membership import Membership
 from dynamo.core.events.event_log import EventLog
@@ -46,7 +46,7 @@ class ClusterWatch:
     _members: dict[str, MemberStatus] = attrs.field(factory=dict)
     """The last status of each member, without the time since the last message from it."""
 
-    _hosts: dict[str, dict[str, Any]] = attrs.field(factory=dict)
+    _hosts: dict[str, MemberJson] = attrs.field(factory=dict)
     """The JSON of each node."""
 
     _revision: int = -1

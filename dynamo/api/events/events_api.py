@@ -1,21 +1,4 @@
-"""The events of the cluster, as they happen.
-
-GET /v1/events           a stream of events until the client disconnects (server-sent events)
-GET /v1/events?past=N    the latest N things that happened, the newest first
-
-The stream begins with `hello` and the present state. Then it has what changes, at most twice a
-second. These are its events:
-
-    hello      the node, its version and the cluster
-    members    the members that have changed, as in `/v1/cluster`
-    problems   the answer of `/v1/problems`
-    ring       the version of the ring and the stage of its change. Read `/v1/ring` anew
-    traffic    the requests of all clients of the cluster
-    happened   a thing that happened, as a sentence
-    reset      some events are lost. Read everything anew
-
-A client that comes back with the `Last-Event-ID` of the same process gets what it missed.
-"""
+"""The events of the cluster, as they happen."""
 
 from __future__ import annotations
 
@@ -23,16 +6,42 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import attrs
+import msgspec
 
 from dynamo.api.events.event_streams import HEADERS, EventStreams
 from dynamo.api.hosts.processes import OwnProcesses
-from dynamo.api.parameters import read_count, read_query
+from dynamo.api.openapi.operation import Named, Returned, about, describe
+from dynamo.api.parameters import Moment, read_count, read_query
 from dynamo.api.server.errors import JSON, Answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
 from dynamo.core.events.event_log import KEPT, EventLog
 
-PARAMETERS = frozenset(("past",))
+PARAMETERS: Named = {
+    "past": about(int, "In place of the stream, list so many things that happened.", ge=1, le=KEPT)
+}
+
+
+class HappeningJson(msgspec.Struct):
+    """A thing that happened to a node or to its data."""
+
+    at: Moment
+    node: str
+    kind: str
+    """A stable word for programs, such as `died`."""
+
+    text: str
+
+
+class _Happenings(msgspec.Struct):
+    events: list[HappeningJson]
+
+
+_ANSWER = Returned(
+    {JSON.decode(): _Happenings, "text/event-stream": Any},
+    "The stream. With `past`, the latest happenings, the newest first.",
+)
+_LAST_ID: Named = {"Last-Event-ID": about(str, "The same process then sends what was missed.")}
 
 
 @attrs.define(eq=False)
@@ -52,7 +61,21 @@ class EventsApi:
     app = ApiRoutes()
 
     @app.route("/v1/events", methods=["GET"])
-    async def events(self, request: Request) -> Any:
+    @describe("Cluster", query=PARAMETERS, headers=_LAST_ID, answers={200: _ANSWER})
+    async def get_events(self, request: Request) -> Any:
+        """Follow the cluster as server-sent events, until the client disconnects.
+
+        The stream begins with `hello` and the present state. Then it has what changes, at most
+        twice a second. These are its events:
+
+        - `hello`: the node, its version and the cluster
+        - `members`: the members that have changed, as in `/v1/cluster`
+        - `problems`: the answer of `/v1/problems`
+        - `ring`: the version of the ring and the stage of its change. Read `/v1/ring` anew
+        - `traffic`: the requests of all clients of the cluster
+        - `happened`: a thing that happened, as a sentence
+        - `reset`: some events are lost. Read everything anew
+        """
         given = read_query(request, PARAMETERS)
         if "past" in given:
             count = str(read_count("past", given["past"], KEPT))

@@ -1,21 +1,16 @@
-"""The background tasks of a host. An order concerns all of its processes.
-
-GET /v1/background                  the background tasks, and the share of time that they get
-POST /v1/background/{task}/pause    stop a task until it is resumed or the node restarts
-POST /v1/background/{task}/hurry    run a task without pauses until its work is done
-POST /v1/background/{task}/resume   let a paused or hurried task run normally again
-"""
+"""The background tasks of a host. An order concerns all of its processes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
 
 import attrs
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from dynamo.api.hosts.processes import OwnProcesses
+from dynamo.api.openapi.operation import about, describe
 from dynamo.api.parameters import NO_PARAMETERS, read_query
 from dynamo.api.server.errors import Answer, NoSuchTask, json_answer
 from dynamo.api.server.request import Request
@@ -34,6 +29,29 @@ class _Work(msgspec.Struct):
     admission: ThrottleStatus
 
 
+@attrs.frozen
+class _Task(TaskStatus):
+    """A background task of a node."""
+
+    processes: dict[str, TaskStatus] | UnsetType = UNSET
+    """The part of each process, if the node has several."""
+
+
+class _Background(msgspec.Struct):
+    """The background tasks, and the share of time that they get."""
+
+    tasks: list[_Task]
+    admission: ThrottleStatus
+
+
+_ORDER = describe(
+    "Node",
+    path={"task": about(str, "The name of a task in `/v1/background`.")},
+    answers={200: _Task},
+    errors=(NoSuchTask,),
+)
+
+
 @attrs.define(eq=False)
 class BackgroundApi:
     """The routes below `/v1/background`."""
@@ -50,7 +68,9 @@ class BackgroundApi:
     app = ApiRoutes()
 
     @app.route("/v1/background", methods=["GET"])
-    async def background(self, request: Request) -> Answer:
+    @describe("Node", answers={200: _Background})
+    async def list_tasks(self, request: Request) -> Answer:
+        """List the background tasks of this node."""
         works = _read_works(await self.processes.ask_all("background"))
         by_task: dict[str, dict[str, TaskStatus]] = {}
         for process, work in works.items():
@@ -58,18 +78,24 @@ class BackgroundApi:
                 by_task.setdefault(task.name, {})[process] = task
         tightest = min((work.admission for work in works.values()), key=lambda each: each.share)
         tasks = [_task_json(each) for each in by_task.values()]
-        return json_answer({"tasks": tasks, "admission": tightest})
+        return json_answer(_Background(tasks, tightest))
 
     @app.route("/v1/background/<task>/pause", methods=["POST"])
-    async def pause(self, request: Request, task: str) -> Answer:
+    @_ORDER
+    async def pause_task(self, request: Request, task: str) -> Answer:
+        """Stop a task until it is resumed or the node restarts."""
         return await self._order(request, "pause", task)
 
     @app.route("/v1/background/<task>/hurry", methods=["POST"])
-    async def hurry(self, request: Request, task: str) -> Answer:
+    @_ORDER
+    async def hurry_task(self, request: Request, task: str) -> Answer:
+        """Run a task without pauses until its work is done."""
         return await self._order(request, "hurry", task)
 
     @app.route("/v1/background/<task>/resume", methods=["POST"])
-    async def resume(self, request: Request, task: str) -> Answer:
+    @_ORDER
+    async def resume_task(self, request: Request, task: str) -> Answer:
+        """Let a paused or hurried task run normally again."""
         return await self._order(request, "resume", task)
 
     async def _order(self, request: Request, order: str, encoded: str) -> Answer:
@@ -113,13 +139,12 @@ def _read_works(answers: Mapping[str, bytes]) -> dict[str, _Work]:
     return {who: msgspec.json.decode(body, type=_Work) for who, body in answers.items()}
 
 
-def _task_json(by_process: Mapping[str, TaskStatus]) -> dict[str, Any]:
+def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
     """Return a task of the host. With several processes, `processes` has the part of each."""
     parts = list(by_process.values())
     if len(parts) == 1:
-        return attrs.asdict(parts[0])
-    details = {who: attrs.asdict(part) for who, part in by_process.items()}
-    return {**attrs.asdict(_add_up(parts)), "processes": details}
+        return _Task(**attrs.asdict(parts[0]))
+    return _Task(**attrs.asdict(_add_up(parts)), processes=dict(by_process))
 
 
 def _add_up(parts: Sequence[TaskStatus]) -> TaskStatus:

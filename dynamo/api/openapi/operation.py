@@ -1,0 +1,102 @@
+"""The description of a route, which stands at the route.
+
+    @app.route("/v1/keys", methods=["POST"])
+    @describe("Keys", body=_NewKey, answers={201: MadeKeyJson}, errors=(SettingsFull,))
+    async def create_key(self, request: Request) -> Answer:
+        '''Make an access key.'''
+
+The handler's name is that of the operation in generated clients, and its docstring is written for
+their users. `describe` returns the handler itself, so a request does not pass through it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Annotated, Any, Literal, TypeVar
+
+import attrs
+from msgspec import Meta
+
+from dynamo.errors import DynamoError
+
+Handler = TypeVar("Handler", bound=Callable[..., Any])
+
+Tag = Literal[
+    "Forms", "Buckets", "Files", "Versions", "Changes", "Mirrors", "Keys", "Cluster", "Node"
+]
+
+Named = Mapping[str, Any]
+"""Parameters or headers: the type of each by its name. `about` makes such a type."""
+
+Body = type | Mapping[str, Any]
+"""The type of a JSON body, or the types of a body by media type."""
+
+_ATTRIBUTE = "operation"
+_NONE: Named = MappingProxyType({})
+
+
+def about(kind: Any, text: str, **limits: Any) -> Any:
+    """Return a type with a description. `limits` are those of `msgspec.Meta`, such as `ge=1`."""
+    return Annotated[kind, Meta(description=text, **limits)]
+
+
+@attrs.frozen
+class Returned:
+    """An answer of a route. Without a text, the docstring of its body describes it."""
+
+    body: Body | None = None
+    text: str = ""
+    headers: Named = _NONE
+
+
+@attrs.frozen
+class RouteDescription:
+    """All that the URL map does not know of a route. `describe` explains the fields."""
+
+    tag: Tag
+    answers: Mapping[int, Returned]
+    path: Named
+    query: Named
+    headers: Named
+    body: Body | None
+    errors: Sequence[type[DynamoError] | DynamoError]
+    has_head: bool
+
+
+def describe(
+    tag: Tag,
+    *,
+    answers: Mapping[int, type | Returned],
+    path: Named = _NONE,
+    query: Named = _NONE,
+    headers: Named = _NONE,
+    body: Body | None = None,
+    errors: Sequence[type[DynamoError] | DynamoError] = (),
+    has_head: bool = False,
+) -> Callable[[Handler], Handler]:
+    """Return a decorator that describes a handler. Put it below `@app.route`.
+
+    `answers` are by status, and a type stands for its JSON. `path` has the variables of the route
+    other than `bucket` and `key`. `query` is what the handler gives to `read_query`, and `body`
+    what it gives to `read_json`. `has_head` lists HEAD as an operation of its own.
+
+    `errors` are those that not every route has. A bucket in the path implies `NoSuchBucket`. For a
+    class without a fixed code, give an example of the error.
+    """
+    responses = {
+        status: answer if isinstance(answer, Returned) else Returned(answer)
+        for status, answer in answers.items()
+    }
+    description = RouteDescription(tag, responses, path, query, headers, body, errors, has_head)
+
+    def decorate(handler: Handler) -> Handler:
+        setattr(handler, _ATTRIBUTE, description)  # Klein copies it to the endpoint.
+        return handler
+
+    return decorate
+
+
+def description_of(endpoint: Callable[..., Any]) -> RouteDescription | None:
+    """Return the description of an endpoint of a Klein app, or None if it has none."""
+    return getattr(endpoint, _ATTRIBUTE, None)
