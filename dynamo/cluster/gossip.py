@@ -26,7 +26,7 @@ from twisted.internet.protocol import DatagramProtocol
 from twisted.internet.udp import Port
 from twisted.python.failure import Failure
 
-from dynamo.cluster.gossip_transport import Resolver, without_mapping
+from dynamo.cluster.gossip_transport import Resolver
 from dynamo.core.ring.hosts import is_first, spoken_process
 from dynamo.core.swim.effects import (
     Effect,
@@ -205,8 +205,8 @@ class GossipProtocol(DatagramProtocol):
         if self._stopped:
             return
         now = self._clock.seconds()
-        host, port = without_mapping(addr[0]), addr[1]
-        sender = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        member = self._swim.member(message.origin.name)
+        sender = self._resolver.name_sender(addr, None if member is None else member.address)
         self._obey(self._swim.receive(now, sender, message))
         self._note(message.origin, now)
 

@@ -158,6 +158,22 @@ class Resolver:
         self._known[address] = (self._choose([host]), port)
         return self._known[address]
 
+    def name_sender(self, source: Where, address: str | None) -> str:
+        """Return the address to which a datagram from `source` is answered.
+
+        `address` is that of the member which the datagram names as its origin. If that leads to
+        `source`, it is the result, because only a member's own address gets news. If it does not,
+        the member may have come back with another IP address, so its host name is looked up soon.
+        """
+        ip, port = without_mapping(source[0]), source[1]
+        if address is not None and address in self._fresh_until:
+            found = self.now(address)
+            if found is not None and (without_mapping(found[0]), found[1]) == (ip, port):
+                return address
+            soon = self._clock.seconds() + AGAIN_S
+            self._fresh_until[address] = min(self._fresh_until.get(address, soon), soon)
+        return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+
     def is_of_other_family(self, address: str) -> bool:
         """Return True if an address is known, and the socket cannot send to its family."""
         known = self._known.get(address)

@@ -444,3 +444,35 @@ def test_a_lasting_flood_is_noticed_by_the_datagrams_that_get_lost() -> None:
             bench.shell.count_lost_datagrams()
             assert bench.shell.is_flooded is is_flooded
     assert 0 < bench.shell.dropped["overflow"] < 200
+
+
+def answers_to_ping(bench: Bench, member: MemberRecord, source: tuple[str, int]) -> list[Any]:
+    """Return where the acks go that answer a ping, each with the names in its news."""
+    sent: list[Any] = []
+    bench.shell.transport = transport(lambda data, to: sent.append((to, bench.codec.decode(data))))
+    bench.hear(Ping(origin(member), 1, "me", 7), source)
+    return [(to, {u.member.name for u in m.updates}) for to, m in sent if isinstance(m, Ack)]
+
+
+def test_the_ack_to_a_member_with_a_host_name_carries_news() -> None:
+    named, bench = record("b", address="b.lan:7000"), Bench().founded()
+    bench.clock.names["b.lan"] = THERE[0]
+    bench.know(named).clock.pump([0.1] * 20)
+    bench.know(record("c"))
+    elsewhere = ("10.0.0.9", 7000)
+    for source, has_news in ((elsewhere, False), (THERE, True)):
+        ((to, news),) = answers_to_ping(bench, named, source)
+        assert (to, "c" in news) == (source, has_news)
+
+
+def test_a_member_that_is_back_at_another_ip_address_is_found_there_within_seconds() -> None:
+    """A pod keeps its host name when it is replaced, but not its IP address."""
+    named, bench, moved = record("b", address="b.lan:7000"), Bench().founded(), ("10.0.0.9", 7000)
+    bench.clock.names["b.lan"] = THERE[0]
+    bench.know(named).clock.pump([0.1] * 20)
+    bench.clock.names["b.lan"] = moved[0]
+    answers_to_ping(bench, named, moved)
+    places: list[Any] = []
+    bench.shell.transport = transport(lambda data, to: places.append(to))
+    bench.clock.pump([0.1] * 30)
+    assert places[-1] == moved
