@@ -42,7 +42,7 @@ from dynamo.process.real_node import (
     run_aside,
     use_monotonic_time,
 )
-from dynamo.process.restart import RESTART_S, Restarter, twistd_command
+from dynamo.process.restart import RESTART_S, Restarter, end_on_signals_as_init, twistd_command
 from dynamo.process.service_manager import ServiceManager
 from dynamo.signals import heed_signals
 
@@ -216,6 +216,7 @@ class HostService(NodeService):
 
 def makeService(options: Options) -> IService:
     """Return the service for the file `options["conf"]`. twistd calls this and then starts it."""
+    end_on_signals_as_init()
     collect_rarely()
     path, twistd = options["conf"], getattr(options, "parent", None) or {}
     try:
@@ -256,10 +257,14 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
         note_suspicion(config.node.data_dir)
         _remove_pid_file(twistd)  # twistd does not start while it names a running process.
 
-    node = make_real_node(config, reactor, lambda why: service.restart(reactor, why))
+    def damaged(why: str) -> None:
+        node.is_damaged = True
+        service.restart(reactor, why)
+
+    node = make_real_node(config, reactor, damaged)
     node.on_left = partial(_stop_soon, reactor)
     observer, reopen = _observer(config, twistd, reactor)
-    stop_s = config.limits.shutdown_grace + RESTART_S
+    stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + RESTART_S
 
     def heed_requests() -> None:
         service.heed_requests(reactor, config, stop_s)
@@ -304,7 +309,7 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     relay = LogRelay(globalLogPublisher, time.time)
     supervisor = HostSupervisor(prepare(config, os.urandom), reactor, relay, run_aside(reactor))
     observer, reopen = _observer(config, twistd, reactor)
-    stop_s = config.limits.shutdown_grace + STOP_S + RESTART_S
+    stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
     heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))
     manager = _manager(supervisor.why_not_ready, reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)

@@ -136,7 +136,8 @@ class Launcher(LineOnlyReceiver):
         """Ask a process to stop, and kill it if it takes too long."""
         self.send_signal(node, "SIGTERM")
         self.send_signal(node, "SIGCONT")
-        seconds = node.config.limits.shutdown_grace + KILL_AFTER_GRACE
+        limits = node.config.limits
+        seconds = limits.shutdown_delay + limits.shutdown_grace + KILL_AFTER_GRACE
         ended = Deferred.fromCoroutine(node.wait_for_end())
         try:
             await ended.addTimeout(seconds, reactor)

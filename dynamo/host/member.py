@@ -221,6 +221,7 @@ class Member:
 
     def _damaged(self, why: str) -> None:
         """End the process, because its store is damaged. The next one repairs it."""
+        self._node.is_damaged = True
         end = partial(self._restarter.restart, f"The store is damaged: {why}.")
         self._reactor.callLater(RESTART_S, end)
         self._reactor.addSystemEventTrigger("after", "shutdown", end)
@@ -232,6 +233,7 @@ class Member:
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
+        await self._node.send_clients_away()
         # The requests of the other processes may need this member's data until they are finished.
         await self._node.finish_clients()
         until = self._reactor.seconds() + self._config.limits.shutdown_grace

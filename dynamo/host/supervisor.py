@@ -47,7 +47,7 @@ SILENT_LOOKS = 12
 a part of the clients. Looks are counted, not seconds, because the whole machine may have slept."""
 
 STOP_S = 15.0
-"""Seconds that the processes have to stop, besides `limits.shutdown_grace`."""
+"""Seconds that the processes have to stop, besides `limits.shutdown_delay` and `shutdown_grace`."""
 
 log = logging.make_logger()
 
@@ -100,7 +100,8 @@ class HostSupervisor(Service):
         self._relay.least = LogLevel.warn  # Each process would tell that each other one stops.
         for child in self._children.values():
             child.signal(signal.SIGTERM)
-        self._later("stop", self._host.config.limits.shutdown_grace + STOP_S, self._kill_all)
+        limits = self._host.config.limits
+        self._later("stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all)
         self._steer()
         return stopped
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.task import deferLater
 
 from dynamo.api.access.gate import Gate, without_operators
 from dynamo.api.server.routes import ApiRoutes
@@ -59,6 +60,16 @@ class ClientPorts:
         """Take no new clients. The open connections stay."""
         ports, self._ports = self._ports, []
         return gatherResults([maybeDeferred(port.stopListening) for port in ports])
+
+    async def drain(self, seconds: float) -> None:
+        """Serve for so many seconds, but end each connection with its next response.
+
+        A client then knows of the end. If an idle connection were closed, the client's next request
+        could be on its way already.
+        """
+        for _, site in self.sites:
+            site.closing = True
+        await deferLater(self.reactor, seconds)
 
     async def finish(self, seconds: float) -> None:
         """Close the ports, and end all connections. Their requests have so many seconds."""

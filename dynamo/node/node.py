@@ -162,6 +162,8 @@ class Node(Service):
         self._refilling = RecoveryProgress(config.node.name)
         self._filled: set[BatchQueue] = set()
         self.journal = Journal(wall_clock)
+        self.is_damaged = False
+        """True if the store has turned out damaged, so that a stop must not be delayed."""
         self.on_left: Callable[[], object] = lambda: None
         """Called when this node has left the ring for good and can be stopped."""
 
@@ -225,8 +227,22 @@ class Node(Service):
         super().stopService()
         return Deferred.fromCoroutine(self._stop())
 
+    async def send_clients_away(self) -> None:
+        """Serve for `limits.shutdown_delay` while clients move to others. A stop begins with this.
+
+        A load balancer needs time to learn that `/readyz` says 503, or that the pod is deleted.
+        """
+        seconds = self.config.limits.shutdown_delay
+        if seconds and self.client_ports.is_open and not self.is_damaged:
+            log.info(
+                "This node stops in {seconds:g} s, so that its clients can move to others.",
+                seconds=seconds,
+            )
+            self.self_check.is_stopping = True
+            await self.client_ports.drain(seconds)
+
     async def finish_clients(self) -> None:
-        """Take no new clients, and wait for the requests in progress. A stop begins with this."""
+        """Take no new clients, and wait for the requests in progress."""
         # A stream of events would last for the whole grace.
         self._streams.stop()
         await self.deliveries.stop()
@@ -234,6 +250,7 @@ class Node(Service):
         await self.client_ports.finish(self.config.limits.shutdown_grace)
 
     async def _stop(self) -> None:
+        await self.send_clients_away()
         await self.client_ports.close()
         # The peers learn of the stop while requests finish here, so they already go elsewhere.
         goodbye = self.view.announce_stop()

@@ -101,6 +101,9 @@ class SelfCheck:
     on_look: Callable[[Problem | None], None] = attrs.field(default=lambda why: None, kw_only=True)
     """Called after each regular check with what `why_not_ready` would return."""
 
+    is_stopping: bool = attrs.field(default=False, init=False)
+    """True if the node was told to stop, and load balancers should send it no more clients."""
+
     _since: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
     """Times when each problem was first seen, by the wall clock and by the monotonic clock."""
 
@@ -159,6 +162,9 @@ class SelfCheck:
         Operators wait for that before they stop the next node. A process that ends later is
         started again, and is no reason to take the host out of a load balancer.
         """
+        if self.is_stopping:
+            says = "This node was told to stop. It still serves while its clients move to others."
+            return Problem("stopping", "note", host_of(self.view.name), says, "", stops=True)
         why = self.why_not_ready()
         if why is None and (absent := self._awaited_processes()):
             says = f"This node still waits for {spoken_names(map(spoken_process, absent))}."

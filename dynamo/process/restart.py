@@ -127,6 +127,19 @@ class Restarter:
         os.execve(sys.executable, [*self._command], {**os.environ, VARIABLE: str(count)})
 
 
+def end_on_signals_as_init() -> None:
+    """Let ALRM and TERM end this process even if it is the first one of a container.
+
+    The kernel drops a signal for that process unless it has a handler. The handler is `_exit` of
+    the C library, so it works while Python hangs. Twisted replaces it for TERM as soon as the
+    node has started, and can stop in order.
+    """
+    if os.getpid() == 1:
+        system = ctypes.CDLL(None)
+        for number in (signal.SIGALRM, signal.SIGTERM):
+            system.signal(int(number), system["_exit"])
+
+
 def twistd_command(twistd: Mapping[str, Any]) -> list[str]:
     """Return the command that has started this process, changed so that it does not fork again.
 

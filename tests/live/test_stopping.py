@@ -1,0 +1,78 @@
+"""Tests of the stop of a node behind a load balancer, and as the first process of a container."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import sys
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+
+from tests.support.processes import ROOT, Answer, Cluster, until
+
+pytestmark = pytest.mark.live
+
+AS_INIT = ("unshare", "--map-root-user", "--pid", "--kill-child")
+HANG = """
+import ctypes, os, signal, time
+from dynamo.process import restart
+
+restart.HANDLER_S = 1
+restart.end_on_signals_as_init()
+hang = ctypes.PyDLL(None).pause  # It keeps the interpreter's lock.
+restart.Restarter((), time.monotonic, hang).heed_fatal_signals()
+os.kill(1, signal.{name})
+"""
+
+
+@pytest.mark.parametrize("processes", [1, 2])
+@pytest_twisted.ensureDeferred
+async def test_a_node_serves_during_its_delay_and_sends_its_clients_away(
+    tmp_path: Path, processes: int
+) -> None:
+    settings = {"node": {"processes": processes}, "limits": {"shutdown_delay": 3}}
+    cluster = Cluster(tmp_path, ["n1"], settings, seeds=[])
+
+    async def find_not_ready() -> Answer | None:
+        answer = await cluster.ask("n1", "GET", "/readyz")
+        return answer if answer.status == 503 else None
+
+    def is_told_to_close() -> bool:
+        kept.request("GET", "/healthz")
+        answer = kept.getresponse()
+        answer.read()
+        return answer.will_close
+
+    kept = HTTPConnection("127.0.0.1", cluster["n1"].api, timeout=20)
+    try:
+        await cluster.start()
+        await cluster.ask("n1", "PUT", "/v1/buckets/b")
+        assert not is_told_to_close()
+        cluster["n1"].send(signal.SIGTERM)
+        told = await until(find_not_ready, "the node is not ready")
+        assert told.json()["problem"] == "stopping"
+        for number in range(8):
+            path = f"/v1/buckets/b/objects/{number}"
+            assert (await cluster.ask("n1", "PUT", path, b"text")).status == 200
+            assert (await cluster.ask("n1", "GET", path)).body == b"text"
+        assert is_told_to_close()
+        assert await cluster["n1"].ended() in (0, -signal.SIGTERM)
+        assert cluster.tracebacks() == ""
+    finally:
+        kept.close()
+        await cluster.close()
+
+
+@pytest.mark.parametrize(("sent", "status"), [("SIGTERM", 15), ("SIGBUS", 14)])
+def test_the_first_process_of_a_container_ends_although_it_starts_or_hangs(
+    sent: str, status: int
+) -> None:
+    """TERM comes before Twisted handles it. The handler of BUS hangs, and so ALRM has to end it."""
+    if not shutil.which("unshare") or subprocess.run([*AS_INIT, "true"], check=False).returncode:
+        pytest.skip("This system gives no namespace for process ids.")
+    command = [*AS_INIT, sys.executable, "-c", HANG.format(name=sent)]
+    assert subprocess.run(command, cwd=ROOT, check=False, timeout=30).returncode == status
