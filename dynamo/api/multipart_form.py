@@ -8,8 +8,11 @@ The number of parts and the size of a plain field are limited.
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping
+from email.utils import decode_rfc2231
+from urllib.parse import unquote
 
 import attrs
 from multipart import (
@@ -35,6 +38,7 @@ FIELD_BYTES_MAX = 20 * 1024
 URLENCODED_BYTES_MAX = 256 * 1024
 BOUNDARY_CHARS_MAX = 200
 _READ_BYTES = 64 * 1024
+_OPTION = re.compile(r';\s*([\w*]+)=("[^"]*"|[^;]*)')
 
 
 @attrs.define(eq=False)
@@ -136,7 +140,7 @@ class Form:
         while not await self._at_end():
             segment = await self.event()
             assert isinstance(segment, MultipartSegment)
-            part = FormPart(segment.name or "", segment.filename, _fields_of(segment), self)
+            part = FormPart(*_names_of(segment), _fields_of(segment), self)
             refuse_unheeded(part.fields, self._heeded)
             yield part
             await part.skip()
@@ -224,6 +228,23 @@ def refuse_options(names: Iterable[str]) -> None:
                 "bad_form",
                 f"The parameter {name!r} has no effect here. Only requests under `/v1` support it.",
             )
+
+
+def _names_of(segment: MultipartSegment) -> tuple[str, str | None]:
+    """Return the name of a part, and that of its file.
+
+    RFC 7578 forbids `filename*=` and `name*=` (RFC 2231), so `multipart` ignores them. But urllib3
+    before 1.25 sends only these for a name that is not ASCII, and .NET sends both forms.
+    """
+    options = _OPTION.findall(segment.header("Content-Disposition", ""))
+    encoded = {name.lower(): _decode_option(value) for name, value in options if name[-1] == "*"}
+    return encoded.get("name*", segment.name or ""), encoded.get("filename*") or segment.filename
+
+
+def _decode_option(value: str) -> str:
+    """Return the text in a value such as `utf-8''b%C3%BCro` (RFC 8187)."""
+    charset, _, text = decode_rfc2231(value.strip().strip('"'))
+    return unquote(text, "latin-1" if (charset or "").lower() == "iso-8859-1" else "utf-8")
 
 
 def _fields_of(segment: MultipartSegment) -> dict[bytes, bytes]:

@@ -18,7 +18,7 @@ import msgspec
 
 from dynamo.api.openapi.operation import Named, Returned, about
 from dynamo.api.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
-from dynamo.api.reading.conditions import OF_READS
+from dynamo.api.reading.conditions import OF_READS, unquote_star
 from dynamo.api.reading.metadata import STORED
 from dynamo.api.server.conditional import RangeNotSatisfiable, applies, evaluate, parse_range
 from dynamo.api.server.errors import Answer
@@ -221,9 +221,9 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
     outcome = evaluate(
         etag,
         modified_s,
-        if_match=request.header(b"if-match"),
+        if_match=unquote_star(request.header(b"if-match")),
         if_unmodified_since=request.header(b"if-unmodified-since"),
-        if_none_match=request.header(b"if-none-match"),
+        if_none_match=unquote_star(request.header(b"if-none-match")),
         if_modified_since=request.header(b"if-modified-since"),
     )
     if outcome == "failed":

@@ -16,6 +16,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from dynamo.api.openapi.operation import Named, Returned, about
+from dynamo.api.reading.conditions import unquote_star
 from dynamo.api.server.conditional import is_tag_list, write_condition
 from dynamo.api.server.request import Request
 from dynamo.coordinator.requests import Attempt, RequestOptions
@@ -159,8 +160,8 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
         return request.access.guard_of(bucket, key)
-    given = [request.header(name) for name in (b"if-match", b"if-none-match")]
-    tags = [each for each in given if each is not None and each.strip() != "*"]
+    given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
+    tags = [each for each in given if each is not None and each != "*"]
     if not all(map(is_tag_list, tags)):
         raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
     if b"x-dynamo-context" in fields:

@@ -346,6 +346,17 @@ def test_a_file_upload_needs_all_its_fields(
     assert "put" not in [name for name, _ in coordinator.calls]
 
 
+@pytest.mark.parametrize("data", [b"small", LARGE], ids=["small", "large"])
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_file_may_have_only_an_encoded_name(client: Client, data: bytes, order: int) -> None:
+    """urllib3 before 1.25 sends a name that is not ASCII in this way."""
+    parts = [("name", b"f", None), ("bucket", b"b", None), ("file", data, "x")]
+    body, kind = multipart(*parts[::order])
+    body = body.replace(b'filename="x"', b"filename*=utf-8''b%C3%BCro.txt")
+    assert client.ask("POST", "/create/file/", body, {"Content-Type": kind}).status == 200
+    assert client.ask("GET", "/file/b/f").body == data
+
+
 @pytest.mark.parametrize("path", ["/create/file/", "/update/file/"])
 @pytest.mark.parametrize("filename", [None, ""])
 def test_the_file_field_must_contain_a_file(

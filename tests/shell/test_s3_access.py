@@ -569,13 +569,18 @@ class FormOf:
         self.fields = {"AWSAccessKeyId": key["id"].encode(), "policy": text, "signature": value}
 
     def send(
-        self, more: Mapping[str, str] = {}, data: bytes = b"data", key: str = "up/${filename}"
+        self,
+        more: Mapping[str, str] = {},
+        data: bytes = b"data",
+        key: str = "up/${filename}",
+        named: bytes = b'filename="C:\\docs\\a.txt"',
     ) -> Answer:
         """Send the form with more fields, and with a file named `a.txt`."""
         plain = {"key": key.encode(), **self.fields}
         plain.update({name: text.encode() for name, text in more.items()})
         parts = [(name, value, None) for name, value in plain.items()]
-        body, kind = multipart(*parts, ("file", data, "C:\\docs\\a.txt"))
+        body, kind = multipart(*parts, ("file", data, "x"))
+        body = body.replace(b'filename="x"', named)
         return self.users.ask("", "POST", self.bucket, body, {"Content-Type": kind})
 
 
@@ -587,6 +592,22 @@ def test_a_signed_form_uploads_a_file(users: Users) -> None:
     found = users.ask("main", "GET", f"{bucket}/up/a.txt")
     assert (found.body, found.headers["x-amz-meta-from"]) == (b"data", "form")
     assert found.headers["content-type"] == "a/b"
+
+
+@pytest.mark.parametrize(
+    "named",
+    [
+        b"filename*=utf-8''b%C3%BCro(1)",
+        b"FILENAME*=\"UTF-8''b%C3%BCro%281%29\"",
+        b"filename*=iso-8859-1'de'b%FCro(1)",
+        b"filename=\"=?utf-8?B?YsO8cm8oMSk=?=\"; filename*=utf-8''b%C3%BCro(1)",
+        'filename="a;filename*=b/büro(1)"'.encode(),
+    ],
+)
+def test_the_file_of_a_form_may_have_an_encoded_name(users: Users, named: bytes) -> None:
+    bucket = users.make_bucket()
+    assert FormOf(users, bucket).send(named=named).status == 204
+    assert users.ask("main", "GET", f"{bucket}/up/b%C3%BCro%281%29").body == b"data"
 
 
 def test_a_form_does_only_what_its_policy_allows(users: Users) -> None:

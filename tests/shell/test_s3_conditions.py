@@ -47,6 +47,29 @@ def test_a_file_is_created_once(s3, bucket):
     assert s3.get("once", bucket).body == b"third"
 
 
+@pytest.mark.parametrize("star", ['"*"', "'*'", 'W/"*"', '""*""', '\\"*\\"', '"*'])
+@pytest.mark.parametrize("api", ["s3", "v1"])
+def test_a_star_in_quotes_is_a_star(s3, star, api):
+    name = f"star-{api}-{star.encode().hex()}"
+    where = {"port": API_PORT} if api == "v1" else {}
+    path = f"/v1/buckets/box/objects/{name}" if where else f"/box/{name}"
+
+    def ask(method, header, body=b""):
+        return s3.ask(method, path, body, {header: star}, **where).status
+
+    assert [ask("PUT", "If-None-Match", body) for body in (b"first", b"second")] == [200, 412]
+    assert s3.get(name).body == b"first"
+    assert (ask("GET", "If-None-Match"), ask("GET", "If-Match")) == (304, 200)
+    assert (ask("PUT", "If-Match", b"third"), ask("DELETE", "If-Match")) == (200, 204)
+
+
+@pytest.mark.parametrize("spelling", ['""{}""', '"{}', 'other, "{}"'])
+def test_an_etag_with_wrong_quotes_is_still_compared(s3, spelling):
+    tag = spelling.format(s3.put("quotes", b"first").headers["etag"].strip('"'))
+    assert s3.ask("PUT", "/box/quotes", b"second", {"If-None-Match": tag}).error == FAILED
+    assert s3.ask("PUT", "/box/quotes", b"second", {"If-Match": tag}).status == 200
+
+
 def test_a_file_is_replaced_only_from_its_present_etag(s3, bucket):
     path = f"/{bucket}/chain"
     assert s3.ask("PUT", path, b"x", {"If-Match": "*"}).error == (404, "NoSuchKey")

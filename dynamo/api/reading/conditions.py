@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dynamo.api.server.conditional import write_condition
+from dynamo.api.server.conditional import is_tag_list, write_condition
 from dynamo.api.server.request import Request
 from dynamo.core.versions.conditions import Condition, with_guard
 
@@ -16,6 +16,8 @@ OF_WRITES = frozenset((b"if-match", b"if-none-match"))
 
 OF_READS = OF_WRITES | {b"if-modified-since", b"if-unmodified-since"}
 """The headers with conditions that a read heeds."""
+
+_QUOTES = str.maketrans("", "", "\"'\\")
 
 
 def admit_condition(
@@ -39,14 +41,34 @@ def admit_condition(
 
 def has_tags(header: str | None) -> bool:
     """Return True if a condition names ETags, and not just any file."""
-    return header is not None and header.strip() != "*"
+    return unquote_star(header) not in (None, "*")
+
+
+def unquote_star(header: str | None) -> str | None:
+    """Return `*` for a star in quotes, and any other header as it is.
+
+    Some clients put every value in quotes. As an ETag, the star would match no file, so a write
+    "only if new" would replace one.
+    """
+    return "*" if header is not None and _bare(header).removeprefix("W/") == "*" else header
 
 
 def quote_tags(header: str | None) -> str | None:
     """Return an `If-Match` or `If-None-Match` header in the form that HTTP demands.
 
-    Many S3 clients send an ETag without its quotes.
+    Many S3 clients send an ETag without its quotes, and some add a second pair.
     """
-    if header is None or '"' in header or not has_tags(header):
+    header = unquote_star(header)
+    if header is None or is_tag_list(header):
         return header
-    return ", ".join(f'"{tag.strip()}"' for tag in header.split(","))
+    return ", ".join(_quote(_bare(tag)) for tag in header.split(","))
+
+
+def _bare(tag: str) -> str:
+    return tag.translate(_QUOTES).strip()
+
+
+def _quote(tag: str) -> str:
+    if tag == "*":
+        return tag
+    return f'W/"{tag[2:]}"' if tag.startswith("W/") else f'"{tag}"'
