@@ -472,6 +472,13 @@ def test_a_refusal_is_not_preceded_by_100_continue(
     assert client.responses()[0].status == status
 
 
+@pytest.mark.parametrize(("path", "status"), [("/echo", 200), ("/refuse", 404)])
+def test_an_empty_body_gets_100_continue_too(client: Client, path: str, status: int) -> None:
+    """Without it, the next upload of boto3 on this connection hangs."""
+    client.send(request_bytes("POST", path, b"", {"Expect": "100-continue"}))
+    assert client.wire.value().startswith(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 %d" % status)
+
+
 def test_no_100_continue_is_sent_if_the_body_is_already_there(client: Client) -> None:
     client.send(request_bytes("POST", "/echo", b"x" * 5, {"Expect": "100-continue"}))
     assert b"100 Continue" not in client.wire.value()

@@ -42,6 +42,8 @@ from dynamo.api.server.response_channel import FRESH_S, TRANSFER_BYTES, Response
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
 from dynamo.long_turns import timed
 
+CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+
 COLLECT_MAX = 64 * 1024
 """Bytes of the largest body that is collected before the handler runs."""
 
@@ -264,7 +266,7 @@ class Channel(ResponseChannel):
         self._waiting_since = self._progressed_at = self.site.reactor.seconds()
         if self._awaits_continue:
             self._awaits_continue = False
-            self.send(b"HTTP/1.1 100 Continue\r\n\r\n")
+            self.send(CONTINUE)
 
     def widen(self, wide: bool) -> None:
         crumbs = self._framing is not None and self._framing.in_crumbs
@@ -365,6 +367,10 @@ class Channel(ResponseChannel):
         streamed = length is None or length > COLLECT_MAX or head.expects_continue
         if length is not None and len(buffer) >= length and (length == 0 or not streamed):
             self._state = WAIT
+            if head.expects_continue:
+                # There is no body to ask for. But if botocore gets the response in place of this,
+                # it takes that for the response to its next request too, and hangs.
+                self.send(CONTINUE)
             request.body = BufferedBody(buffer[:length])
             self._buffer = buffer[length:]
             if length > COUNTED_MIN:
