@@ -97,6 +97,8 @@ class Listed(NamedTuple):
     is_marker: bool
     is_latest: bool
     modified: str
+    etag: str = ""
+    size: int = 0
 
 
 class StoreRefused(DeliveryFailed):
@@ -198,6 +200,11 @@ class RemoteBucket:
                         await deferLater(self.clock, self._free_at - now)  # type: ignore[arg-type]
                     yield some
 
+    async def head(self, key: str, version_id: str = "") -> TargetAnswer:
+        """Return the headers of a file or of a version. The status is 404 if it is missing."""
+        query = {"versionId": version_id} if version_id else {}
+        return await self.ask("HEAD", key, query, accept=(404,))
+
     async def put_part(self, key: str, upload_id: str, number: int, body: Payload) -> TargetAnswer:
         """Store a part of an upload."""
         query = {"partNumber": str(number), "uploadId": upload_id}
@@ -222,6 +229,8 @@ class RemoteBucket:
                 each.tag == "DeleteMarker",
                 each.findtext("IsLatest") == "true",
                 each.findtext("LastModified", ""),
+                each.findtext("ETag", "").strip('"'),
+                int(size) if (size := each.findtext("Size", "")).isdecimal() else 0,
             )
             for each in root
             if each.tag in ("Contents", "Version", "DeleteMarker")

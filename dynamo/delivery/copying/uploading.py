@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from html import escape
@@ -14,10 +14,8 @@ import attrs
 
 from dynamo.coordinator.secrets.encryption import key_kind
 from dynamo.core.retention.tags import tags_of
-from dynamo.core.versions.file_versions import NULL
-from dynamo.core.versions.metadata import HTTP_MARK, shown_meta
 from dynamo.core.versions.parts import PARTS_META
-from dynamo.core.versions.record import Version
+from dynamo.delivery.copying.labels import LABEL, META, headers_of, label_of
 from dynamo.delivery.copying.originals import Original, Originals
 from dynamo.delivery.copying.probing import ENCRYPTION, StoreProber
 from dynamo.delivery.copying.remote_bucket import (
@@ -35,9 +33,7 @@ from dynamo.delivery.copying.remote_bucket import (
 from dynamo.delivery.exchange import TargetAnswer
 from dynamo.delivery.targets import DeliveryFailed
 
-META = b"x-amz-meta-"
-LABEL = META + b"dynamo-original"
-"""The metadata that names the original of a copy, where the ETag cannot."""
+__all__ = ["LABEL", "META", "Uploader", "headers_of", "label_of"]
 
 PUT_BYTES_MAX = 5 * 1024**3
 """Size of the largest body that AWS takes in one request."""
@@ -151,6 +147,28 @@ class Uploader:
             with suppress(DeliveryFailed):
                 await self.target.ask("DELETE", key, {"uploadId": upload.id})
 
+    async def read_tags(self, key: str, query: Mapping[str, str]) -> dict[str, str] | None:
+        """Return the tags of a copy, or None if the store tells none. `query` names a version."""
+        query = {**query, "tagging": ""}
+        answer = await self.target.ask("GET", key, query, accept=(403, 404, 405, 501))
+        if answer.status != 200:
+            return None
+        listed = xml_in(answer).iter("Tag")
+        return {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in listed}
+
+    async def write_tags(self, key: str, query: Mapping[str, str], tags: Mapping[str, str]) -> None:
+        """Replace the tags of a copy. `query` names a version."""
+        query = {**query, "tagging": ""}
+        pairs = "".join(
+            f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
+            for name, value in tags.items()
+        )
+        if not tags:
+            await self.target.ask("DELETE", key, query)
+            return
+        body = make_payload(f"<Tagging><TagSet>{pairs}</TagSet></Tagging>".encode())
+        await self.target.ask("PUT", key, query, body=body)
+
     async def as_far_as_known(
         self, ask: Callable[..., Awaitable[TargetAnswer]], headers: Headers
     ) -> TargetAnswer:
@@ -167,22 +185,6 @@ class Uploader:
             else:
                 self.lacks |= headers.keys() - sent.keys()
                 return answer
-
-
-def label_of(original: Original) -> str:
-    """Return the text that names a version among all that its file has ever had."""
-    version = original.version
-    return f"{version.stamp:x}-{version.etag[:8]}" if original.id == NULL else original.id
-
-
-def headers_of(version: Version) -> dict[bytes, bytes]:
-    """Return the headers with the type and the metadata of a version."""
-    texts = {b"content-type": version.content_type or "binary/octet-stream"}
-    for name, text in shown_meta(version.meta).items():
-        prefix = b"" if name.startswith(HTTP_MARK) else META
-        texts[prefix + name.removeprefix(HTTP_MARK).encode()] = text
-    texts.pop(LABEL, None)
-    return {name: re.sub("[\r\n\0]", " ", text).encode() for name, text in texts.items()}
 
 
 def _are_simple(headers: Headers) -> bool:
