@@ -1,7 +1,8 @@
 """The limits on one request to a target, which nobody can trust to answer soon or briefly.
 
 Twisted's client waits for ever, reads headers without end, and closes a connection politely. So
-each connection has a `Guard` below the HTTP protocol, by which its `Exchange` sees and ends it.
+each connection has a `GuardedTransport` below the HTTP protocol, by which its `TargetExchange` sees
+and ends it.
 """
 
 from __future__ import annotations
@@ -45,8 +46,12 @@ class ClosedEarly(DeliveryFailed):
     """A connection that ended before the status of an answer."""
 
 
+class NoAnswer(DeliveryFailed):
+    """A request whose time is over. The target may still work on it."""
+
+
 class Patience(NamedTuple):
-    """What a target may take."""
+    """The time and the bytes that a target may take."""
 
     piece_s: float
     """Seconds for each piece of the request."""
@@ -56,11 +61,14 @@ class Patience(NamedTuple):
 
     answer_bytes: int
 
+    ahead: int = 0
+    """Other requests that the target may do first. The time begins anew with each answer."""
 
-class Guard(ProtocolWrapper):
+
+class GuardedTransport(ProtocolWrapper):
     """The transport of Twisted's HTTP protocol."""
 
-    exchange: Exchange | None = None
+    exchange: TargetExchange | None = None
     """The request that uses the connection, None while it is idle."""
 
     uses = 0
@@ -90,7 +98,7 @@ class Guard(ProtocolWrapper):
         super().connectionLost(reason)
 
 
-class Exchange(Protocol):
+class TargetExchange(Protocol):
     """One request and its answer. As a protocol, it receives the body of the answer."""
 
     def __init__(self, clock: IReactorTime, patience: Patience) -> None:
@@ -99,10 +107,11 @@ class Exchange(Protocol):
         self._done: Deferred[TargetAnswer] = Deferred(lambda _: self._end(closes=True))
         self._is_over = False
         self._responding: Deferred[Any] | None = None
-        self._guard: Guard | None = None
+        self._guard: GuardedTransport | None = None
         self._upload: _Upload | None = None
         self._timer: IDelayedCall | None = None
         self._status = self._head_bytes = 0
+        self._ahead = patience.ahead
         self._headers: dict[bytes, bytes] = {}
         self._body = bytearray()
 
@@ -117,7 +126,7 @@ class Exchange(Protocol):
         responding.addCallbacks(lambda response: response.deliverBody(self), self._explain)
         return self._done
 
-    def use(self, guard: Guard) -> None:
+    def use(self, guard: GuardedTransport) -> None:
         """Take the connection that the pool has given to the request."""
         self._guard, self.is_on_old_connection = guard, bool(guard.uses)
         guard.exchange = self
@@ -131,8 +140,14 @@ class Exchange(Protocol):
         if seconds is not None and not self._is_over:
             self._timer = self._clock.callLater(seconds, self._end_late, seconds)
 
+    def note_other_answer(self) -> None:
+        """Let the time begin anew, because the request may have waited in the target's queue."""
+        if self._ahead and not self._status and self._timer is not None and self._timer.active():
+            self._ahead -= 1
+            self.allow(self.patience.answer_s)
+
     def _end_late(self, seconds: float) -> None:
-        self._cut(DeliveryFailed(f"No answer came within {seconds:g} seconds."))
+        self._cut(NoAnswer(f"No answer came within {seconds:g} seconds."))
 
     def count_head(self, size: int) -> None:
         """End the request if bytes come and come, but no answer."""
@@ -203,7 +218,9 @@ class Exchange(Protocol):
 class _Upload:
     """The body of a request. It is read as fast as the target takes it."""
 
-    def __init__(self, exchange: Exchange, body: bytes | AsyncIterable[bytes], length: int) -> None:
+    def __init__(
+        self, exchange: TargetExchange, body: bytes | AsyncIterable[bytes], length: int
+    ) -> None:
         self.length = length
         self._exchange, self._body = exchange, body
         self._is_stopped = False

@@ -23,7 +23,7 @@ from zope.interface import implementer
 from dynamo.core.delivery.addresses import DELIVERY_HEADER, TargetUrl, parse_url
 from dynamo.core.delivery.proxies import Proxies
 from dynamo.delivery.dialing import Dialer
-from dynamo.delivery.exchange import ClosedEarly, Exchange, Patience, TargetAnswer
+from dynamo.delivery.exchange import ClosedEarly, Patience, TargetAnswer, TargetExchange
 from dynamo.delivery.routes import Route, explain_refusal
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.delivery.trust import TargetTrust
@@ -99,19 +99,21 @@ class TargetClient:
         length: int = 0,
         answer_bytes_max: int = ANSWER_BYTES_MAX,
         answer_s: float | None = None,
+        ahead: int = 0,
     ) -> TargetAnswer:
         """Return the answer to a request, whatever its status. Raise `DeliveryFailed` without one.
 
         `path` is encoded, and includes the query. The client adds `Host` and `Content-Length`.
         `length` is that of a body that comes in pieces. These are taken as fast as the target reads
         them, and their errors are passed on. `answer_s` replaces the time for the whole answer.
+        `ahead` is described at `Patience`.
         """
         route = self._find_route()
         fields = _make_headers(route, headers)
-        patience = Patience(self._timeout_s, answer_s or self._timeout_s, answer_bytes_max)
+        patience = Patience(self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead)
         size = len(body) if isinstance(body, bytes) else length
         while True:
-            exchange = Exchange(route.clock, patience)
+            exchange = TargetExchange(route.clock, patience)
             producer = exchange.make_producer(body, size) if size else None
             try:
                 answer = await self._send(route, exchange, method, path, fields, producer)
@@ -121,6 +123,8 @@ class TargetClient:
                 if not (exchange.is_on_old_connection and isinstance(body, bytes)):
                     raise
                 self._pool.closeCachedConnections()
+        for other in self._pool.running:
+            other.note_other_answer()
         if route.forwarder is not None and answer.status == 407:
             raise explain_refusal(route.forwarder, self.url, answer.status)
         return answer
@@ -128,7 +132,7 @@ class TargetClient:
     async def _send(
         self,
         route: Route,
-        exchange: Exchange,
+        exchange: TargetExchange,
         method: bytes,
         path: bytes,
         headers: Headers,
@@ -187,7 +191,7 @@ class _Verbatim:
 
     agent: IAgent
     url: TargetUrl
-    exchange: Exchange
+    exchange: TargetExchange
 
     def request(
         self,
@@ -215,7 +219,7 @@ class _Endpoint:
     """The endpoint of one request, and its factory."""
 
     route: Route
-    exchange: Exchange
+    exchange: TargetExchange
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
         return self
@@ -233,7 +237,7 @@ class _Pool(HTTPConnectionPool):
 
     def __init__(self, reactor: Any) -> None:
         super().__init__(reactor)
-        self.running: dict[Exchange, None] = {}
+        self.running: dict[TargetExchange, None] = {}
 
     def getConnection(self, key: object, endpoint: Any) -> Deferred[Any]:
         def assign(protocol: Any) -> Any:

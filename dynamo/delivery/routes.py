@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 from dynamo.core.delivery.addresses import TargetUrl
 from dynamo.core.delivery.proxies import Proxy
 from dynamo.delivery.dialing import Dialer
-from dynamo.delivery.exchange import HEAD_BYTES_MAX, Guard
+from dynamo.delivery.exchange import HEAD_BYTES_MAX, GuardedTransport
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.delivery.trust import TargetTrust
 
@@ -47,13 +47,13 @@ class Route:
         return self.proxy if self.trust is None else None
 
     async def connect(self, factory: IProtocolFactory) -> Any:
-        """Return a protocol of the factory, connected by a `Guard`. Raise `DeliveryFailed`."""
+        """Return a protocol of the factory, on a `GuardedTransport`. Raise `DeliveryFailed`."""
         connect: _Connect = partial(self.dialer.connect, self.url)
         if self.proxy is not None:
             await self.dialer.refuse_own_port(self.url)
             connect = partial(self._reach if self.forwarder else self._tunnel, self.proxy)
         guards: Any = WrappingFactory(factory)
-        guards.protocol = Guard
+        guards.protocol = GuardedTransport
         guards.noisy = guards.wrappedFactory.noisy = False
         return (await self._secure(connect, self.trust, guards)).wrappedProtocol
 
