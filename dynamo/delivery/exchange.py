@@ -62,7 +62,7 @@ class Patience(NamedTuple):
     answer_bytes: int
 
     ahead: int = 0
-    """Other requests that the target may do first. The time begins anew with each answer."""
+    """Other requests that the target may do first. Their time does not count."""
 
 
 class GuardedTransport(ProtocolWrapper):
@@ -140,11 +140,13 @@ class TargetExchange(Protocol):
         if seconds is not None and not self._is_over:
             self._timer = self._clock.callLater(seconds, self._end_late, seconds)
 
-    def note_other_answer(self) -> None:
-        """Let the time begin anew, because the request may have waited in the target's queue."""
-        if self._ahead and not self._status and self._timer is not None and self._timer.active():
+    def note_other_answer(self, took_s: float) -> None:
+        """Add the time of another request, behind which this one may have waited."""
+        timer = self._timer
+        if self._ahead and not self._status and timer is not None and timer.active():
             self._ahead -= 1
-            self.allow(self.patience.answer_s)
+            left_s = timer.getTime() - self._clock.seconds()
+            timer.reset(min(left_s + took_s, self.patience.answer_s))
 
     def _end_late(self, seconds: float) -> None:
         self._cut(NoAnswer(f"No answer came within {seconds:g} seconds."))

@@ -112,6 +112,7 @@ class TargetClient:
         fields = _make_headers(route, headers)
         patience = Patience(self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead)
         size = len(body) if isinstance(body, bytes) else length
+        began = route.clock.seconds()
         while True:
             exchange = TargetExchange(route.clock, patience)
             producer = exchange.make_producer(body, size) if size else None
@@ -124,7 +125,7 @@ class TargetClient:
                     raise
                 self._pool.closeCachedConnections()
         for other in self._pool.running:
-            other.note_other_answer()
+            other.note_other_answer(route.clock.seconds() - began)
         if route.forwarder is not None and answer.status == 407:
             raise explain_refusal(route.forwarder, self.url, answer.status)
         return answer
