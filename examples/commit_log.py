@@ -4,6 +4,8 @@
     python examples/commit_log.py "pay 10" "pay 20"
     python examples/commit_log.py             # shows the log
 
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+
 Each entry is a file whose name is its number. A program appends by making the next file with
 `If-None-Match: *`. If another was faster, the answer is 412, and it tries the number after that. So
 the log has no gaps, and no entry is replaced. Delta Lake and Lance commit in this way.
@@ -12,6 +14,7 @@ the log has no gaps, and no entry is replaced. Delta Lake and Lance commit in th
 from __future__ import annotations
 
 import os
+import ssl
 import sys
 import time
 import urllib.error
@@ -19,6 +22,8 @@ import urllib.request
 import uuid
 
 BUCKET = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets/commits"
+KEY = os.environ.get("DYNAMO_KEY", "").strip()
+TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
 TRIES = 5
 
 
@@ -26,11 +31,12 @@ def request(
     method: str, path: str, body: bytes | None, headers: dict[str, str]
 ) -> tuple[int, bytes]:
     """Return the status and the body of an answer. Try again if the node is busy."""
+    asked = urllib.request.Request(BUCKET + path, body, headers, method=method)
+    if KEY:
+        asked.add_header("Authorization", f"Bearer {KEY}")
     for _ in range(TRIES):
         try:
-            answer = urllib.request.urlopen(
-                urllib.request.Request(BUCKET + path, body, headers, method=method), timeout=30
-            )
+            answer = urllib.request.urlopen(asked, timeout=30, context=TLS)
         except urllib.error.HTTPError as error:
             answer = error
         except OSError as error:

@@ -4,6 +4,8 @@
     python examples/follow.py photos      # all files that are there, and then each change
     python examples/follow.py photos 0    # the same, but it ends when there is nothing new
 
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+
 The position is kept in the file BUCKET.position. It is saved after the changes are handled. So a
 crash may repeat a change, but never loses one.
 """
@@ -12,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import ssl
 import sys
 import time
 import urllib.error
@@ -20,14 +23,17 @@ from pathlib import Path
 from urllib.parse import quote
 
 NODE = os.environ.get("NODE", "http://localhost:8001")
+KEY = os.environ.get("DYNAMO_KEY", "").strip()
+TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
 
 
 def read_page(bucket: str, position: str, wait_s: int) -> dict:
     """Return the next page. Try again for a minute if the cluster cannot answer."""
     url = f"{NODE}/v1/buckets/{quote(bucket, safe='')}/changes?after={position}&wait={wait_s}"
+    asked = urllib.request.Request(url, headers={"Authorization": f"Bearer {KEY}"} if KEY else {})
     for _ in range(60):
         try:
-            with urllib.request.urlopen(url, timeout=wait_s + 30) as answer:
+            with urllib.request.urlopen(asked, timeout=wait_s + 30, context=TLS) as answer:
                 return json.load(answer)
         except urllib.error.HTTPError as error:
             why = json.load(error)["detail"]
@@ -35,6 +41,8 @@ def read_page(bucket: str, position: str, wait_s: int) -> dict:
                 break
         except OSError as error:
             why = f"No node answers at {NODE}: {error}"
+            if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
+                break
         time.sleep(1)
     raise SystemExit(why)
 

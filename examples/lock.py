@@ -3,6 +3,8 @@
     make run                                  # three nodes on this machine
     python examples/lock.py alice             # takes the lock, writes a report, frees the lock
 
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+
 The lock is a file. A program takes it with a conditional write, which only one can win. It keeps
 the lock for `LEASE_S` seconds at most, so that a program that has died blocks nobody for ever.
 
@@ -15,6 +17,7 @@ from __future__ import annotations
 
 import json
 import os
+import ssl
 import sys
 import time
 import urllib.error
@@ -23,6 +26,8 @@ import uuid
 from typing import Any
 
 BUCKET = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets/locks"
+KEY = os.environ.get("DYNAMO_KEY", "").strip()
+TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
 LEASE_S = float(os.environ.get("LEASE_S", "10"))
 TRIES = 5
 
@@ -36,11 +41,12 @@ def request(method: str, path: str, content: Any = None, **headers: str) -> tupl
     body = None if content is None else json.dumps(content).encode()
     if body is not None:
         fields |= {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+    if KEY:
+        fields["Authorization"] = f"Bearer {KEY}"
+    asked = urllib.request.Request(BUCKET + path, body, fields, method=method)
     for _ in range(TRIES):
         try:
-            answer = urllib.request.urlopen(
-                urllib.request.Request(BUCKET + path, body, fields, method=method), timeout=30
-            )
+            answer = urllib.request.urlopen(asked, timeout=30, context=TLS)
         except urllib.error.HTTPError as error:
             answer = error
         except OSError as error:

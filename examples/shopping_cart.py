@@ -4,6 +4,8 @@
     python examples/shopping_cart.py add milk
     python examples/shopping_cart.py show
 
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
+
 Any node accepts a write at any time. If two clients write at once, the store keeps both versions.
 They are called siblings, and a read shows both. Only the client knows what its data means, so the
 client merges them. It sends the context of its read with the merged version, and the store replaces
@@ -14,12 +16,15 @@ from __future__ import annotations
 
 import json
 import os
+import ssl
 import sys
 import urllib.error
 import urllib.request
 
 BUCKET = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets/carts"
 CART = f"{BUCKET}/objects/alice"
+KEY = os.environ.get("DYNAMO_KEY", "").strip()
+TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
 
 
 def request(
@@ -27,8 +32,11 @@ def request(
 ) -> tuple[int, bytes, str]:
     """Return the status, the body and the context of an answer."""
     headers = {"X-Dynamo-Context": context} if context else {}
+    if KEY:
+        headers["Authorization"] = f"Bearer {KEY}"
+    asked = urllib.request.Request(url, body, headers, method=method)
     try:
-        answer = urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method))
+        answer = urllib.request.urlopen(asked, timeout=30, context=TLS)
     except urllib.error.HTTPError as error:
         answer = error
     except urllib.error.URLError as error:

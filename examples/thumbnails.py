@@ -7,6 +7,7 @@
     SECRET_FILE=secret python examples/thumbnails.py 8080
 
 docs/EVENTS.md has the command that makes the bucket `photos` send its events here.
+For a cluster with keys, set NODE, DYNAMO_KEY and DYNAMO_CA as in docs/API.md.
 
 An event may come twice or late. So this program takes it only as the hint to look at a photo, and
 makes the thumbnail fit what is there now. It answers when the work is done. If it fails or is down,
@@ -19,6 +20,7 @@ import hmac
 import io
 import json
 import os
+import ssl
 import sys
 import urllib.error
 import urllib.request
@@ -32,6 +34,7 @@ BUCKETS = os.environ.get("NODE", "http://localhost:8001") + "/v1/buckets"
 KEY = os.environ.get("DYNAMO_KEY")
 """An access key as ID.SECRET, if the cluster asks for one."""
 
+TLS = ssl.create_default_context(cafile=os.environ.get("DYNAMO_CA"))
 SIZE = (256, 256)
 EVENT_BYTES_MAX = 1024 * 1024
 
@@ -43,7 +46,7 @@ def request(method: str, path: str, body: bytes | None = None, kind: str = "") -
         headers["Content-Type"] = kind
     try:
         asked = urllib.request.Request(BUCKETS + path, body, headers, method=method)
-        with urllib.request.urlopen(asked, timeout=8) as answer:
+        with urllib.request.urlopen(asked, timeout=8, context=TLS) as answer:
             return bytes(answer.read())
     except urllib.error.HTTPError as error:
         if error.status != 404:
