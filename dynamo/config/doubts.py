@@ -7,22 +7,23 @@ value is meant as it stands.
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from operator import attrgetter
+from typing import Any
 
 import yaml
 
-from dynamo.config.environment import given_variables
+from dynamo.config.environment import SECRETS, given_variables
 from dynamo.config.schema import Config, ConfigError
-from dynamo.config.validation import RULES, is_secret, is_text, shown
+from dynamo.config.validation import NOT_REPLACED, RULES, is_file, is_secret, is_text, shown
+from dynamo.config.variables import Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import Written
+from dynamo.core.input.text import has_variable
 
 _OF_TEXTS = (
     (r"^[“”„‘’«»]|[“”‘’«»]$", "has curly quotes, which become part of it; leave them out"),
     (r"^\s|\s$|[\u200b\ufeff]", "has an invisible character; type it again"),
-    (r"\$\{\w+.*\}|^\$[A-Z_]+(/|$)", "has a variable, which is not expanded; write its value"),
     (r"^<.*>$", "is a placeholder; write the real value"),
 )
 _OF_NAMES = (
@@ -35,23 +36,31 @@ _OF_VARIABLES = ((r"""^(["']).*\1$""", "has quotes, which become part of it; lea
 
 
 def find_doubts(
-    config: Config, keys: Mapping[str, Written], environ: Mapping[str, str]
+    config: Config,
+    values: Mapping[Any, Any],
+    keys: Mapping[str, Written],
+    environ: Mapping[str, str],
 ) -> Iterator[ConfigError]:
-    """Yield an error for each doubtful value among the `keys` of the file and in `environ`."""
-    variables = given_variables(environ)
-    for variable, key in variables.items():
-        if problem := _doubt_text(key, environ[variable], _OF_VARIABLES):
-            yield ConfigError(key, problem)
-    for key, written in keys.items():
-        if key not in RULES or key in variables.values():
-            continue
-        for value in written.values:
-            if problem := _doubt_written(key, value):
+    """Yield an error for each doubtful value among the `keys` of the file and in `environ`.
+
+    `values` has both, before their variables are replaced.
+    """
+    variables = given_variables(environ).items()
+    given = {key: "" if name == SECRETS else as_template(environ[name]) for name, key in variables}
+    given.update(find_templates(values))
+    for key, text in given.items():
+        if key not in config.verbatim and not (is_file(key) and text == "null"):
+            meant = expand_text(key, text, environ) if isinstance(text, Template) else text
+            if problem := _doubt_text(key, meant, _OF_VARIABLES):
                 yield ConfigError(key, problem)
-    yield from _doubt_files(config)
+    for key, written in keys.items():
+        if key not in given and (key in RULES or is_secret(key)):
+            for value in written.values:
+                if problem := _doubt_written(config, key, value):
+                    yield ConfigError(key, problem)
 
 
-def _doubt_written(key: str, value: yaml.ScalarNode) -> str:
+def _doubt_written(config: Config, key: str, value: yaml.ScalarNode) -> str:
     """Return what is doubtful about a value in the file, or ""."""
     start, end, kind = value.start_mark, value.end_mark, value.tag.rpartition(":")[2]
     if key == "node.data_dir" and kind == "str" and not value.value:
@@ -66,6 +75,9 @@ def _doubt_written(key: str, value: yaml.ScalarNode) -> str:
         return f"goes on in line {end.line + 1}; write key: value there"
     if kind == "int" and re.fullmatch(r"0+[1-7][0-7]+", value.value):
         return f"{value.value} is read as {int(value.value, 8)}; leave out the first 0"
+    is_thousands = re.fullmatch(r"[1-9][0-9]{0,2}\.000", value.value) and key in RULES
+    if is_thousands and isinstance(attrgetter(key)(config), int):
+        return f"{value.value} is read as {value.value[:-4]}; leave out the dot"
     problem = _doubt_text(key, value.value, ())
     return problem and f"{problem}. If you mean it, put it in 'single quotes'"
 
@@ -80,16 +92,6 @@ def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
     if key not in ("node.zone", "cluster.name"):
         rules += _OF_OPTIONAL
     told = "the value" if is_secret(key) else shown(text)
+    if has_variable(text):
+        return f"{told} {NOT_REPLACED}"
     return next((f"{told} {advice}" for rule, advice in rules if re.search(rule, text)), "")
-
-
-def _doubt_files(config: Config) -> Iterator[ConfigError]:
-    for key in ("secret_file", "admin_token_file", "metrics_token_file"):
-        path = getattr(config.cluster, key)
-        with suppress(OSError):
-            if path is not None and path.is_file() and path.read_bytes()[:3] == codecs.BOM_UTF8:
-                yield ConfigError(
-                    f"cluster.{key}",
-                    f"{path} begins with a byte order mark, which becomes part of the secret; save "
-                    "it as UTF-8 without BOM",
-                )

@@ -1,7 +1,9 @@
 """Settings from environment variables, which take the place of those in the file.
 
 So one file, or one container image, can serve all nodes of a cluster. The variable of the key
-`listen.api` is DYNAMO_LISTEN_API, and so on. An empty variable counts as not set.
+`listen.api` is DYNAMO_LISTEN_API, and so on. DYNAMO_EVENTS_WEBHOOKS_NAME_URL is the URL of a
+webhook, and DYNAMO_EVENTS_WEBHOOKS has all of them in JSON or YAML. An empty variable counts as not
+set.
 """
 
 from __future__ import annotations
@@ -9,71 +11,95 @@ from __future__ import annotations
 import difflib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import cache
-from typing import Any, get_origin
+from typing import Any
 
-import msgspec
-
-from dynamo.config.schema import UNKNOWN_SOURCE, Config, ConfigError
-from dynamo.config.validation import RULES, is_secret, shown
+from dynamo.config import webhooks
+from dynamo.config.schema import UNKNOWN_SOURCE, ConfigError
+from dynamo.config.validation import RULES, is_file, is_secret, is_text, shown
+from dynamo.config.variables import VARIABLE, as_template, find_templates
 from dynamo.config.yaml_text import find_key, parse, read_text, read_value
+from dynamo.core.input.text import unquote
 
 SOURCE = "environment"
 PREFIX = "DYNAMO_"
+SECRETS = "DYNAMO_CLUSTER_SECRETS"
+"""The variable for a list of secrets. One secret alone may have commas and brackets."""
+
+
+def variable_of(key: str) -> str:
+    """Return the name of the variable that sets a key."""
+    return PREFIX + re.sub("[.-]", "_", key).upper()
+
+
 VARIABLES = {
-    **{PREFIX + key.upper().replace(".", "_"): key for key in RULES},
+    **{variable_of(key): key for key in (*RULES, "access", webhooks.SECTION)},
     "DYNAMO_NAME": "node.name",
     "DYNAMO_JOIN": "cluster.seeds",
-    "DYNAMO_ACCESS": "access",
     "DYNAMO_ADMIN_TOKEN": "cluster.admin_token",
     "DYNAMO_METRICS_TOKEN": "cluster.metrics_token",
+    SECRETS: "cluster.secret",
 }
 """The key that each variable sets. Some keys have a short name too."""
 
-_NOT_SETTINGS = re.compile(r"DYNAMO_(NODE|KEY|CA|(\w+_)?(SERVICE_HOST|SERVICE_PORT|PORT)(_\w+)?)")
+_OF_WEBHOOK = re.compile(
+    rf"{variable_of(webhooks.SECTION)}_([\w.-]+?)_({'|'.join(webhooks.KEYS).upper()})"
+)
+_NOT_SETTINGS = re.compile(
+    r"DYNAMO_(NODE|KEY|CA|REMOTE_\w+|(\w+_)?(SERVICE_HOST|SERVICE_PORT|PORT)(_\w+)?)"
+)
 """Variables of the command `dynamo`, and those that Kubernetes sets in every container if a service
 has a name such as `dynamo`."""
 
 
-@cache
-def _type_of(key: str) -> Any:
-    """Return the type of a setting. It takes a millisecond, so only what is set is looked up."""
-    found: Any = Config
-    for name in key.split("."):
-        found = next(field.type for field in msgspec.structs.fields(found) if field.name == name)
-    return found
+def key_of(variable: str) -> str:
+    """Return the key that a variable sets, or ""."""
+    if match := _OF_WEBHOOK.fullmatch(variable):
+        name = match[1].lower() if match[1].isupper() else match[1]
+        return f"{webhooks.SECTION}.{name}.{match[2].lower()}"
+    return VARIABLES.get(variable, "")
 
 
 def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[Any, Any]:
     """Return the sections of a file with the settings from `environ` in place of their own.
 
-    Raise `ConfigError` for a variable that begins with DYNAMO_ and sets nothing, because it is
-    probably misspelled.
+    Raise `ConfigError` for a variable that begins with DYNAMO_, sets nothing and is used nowhere,
+    because it is probably misspelled.
     """
-    merged = dict(values)
-    for variable, key in given_variables(environ).items():
-        if key == "access":
-            merged[key] = environ[variable]
-            continue
-        section, _, field = key.rpartition(".")
-        told = _copy_section(merged, section)
+    _refuse_unknown(environ, only_used(values, environ))
+    merged, given = dict(values), given_variables(environ)
+    for variable, key in given.items():
+        *sections, field = _split_key(key, merged)
+        told = _copy_section(merged, sections)
         if told is not None:
-            told[field] = _value(key, environ[variable])
+            told[field] = _value(variable, key, environ[variable])
             # A secret and a file with the secret are two ways to give the same.
             other = field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
-            if f"{section}.{other}" not in given_variables(environ).values():
+            if key.removesuffix(field) + other not in given.values():
                 told.pop(other, None)
     return merged
 
 
-def _copy_section(values: dict[Any, Any], section: str) -> dict[Any, Any] | None:
-    """Put a copy of a section into `values`, and return the copy. It may be inside another section.
+def _split_key(key: str, values: Mapping[Any, Any]) -> list[Any]:
+    """Return the parts of a key. A webhook has the name under which `values` know it already."""
+    if not key.startswith(f"{webhooks.SECTION}."):
+        return [*key.split(".")]
+    name, _, field = key.removeprefix(f"{webhooks.SECTION}.").rpartition(".")
+    known: Any = values
+    for section in webhooks.SECTION.split("."):
+        known = known.get(section) if isinstance(known, Mapping) else None
+    names = known if isinstance(known, Mapping) and name not in known else ()
+    same = (each for each in names if variable_of(str(each)) == variable_of(name))
+    return [*webhooks.SECTION.split("."), next(same, name), field]
+
+
+def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | None:
+    """Put a copy of a section into `values`, and return the copy. It may be inside other sections.
 
     Return None if it is no mapping, because then it is refused later.
     """
-    for name in section.split("."):
+    for name in names:
         told = values.get(name) or {}
         if not isinstance(told, Mapping):
             return None
@@ -82,13 +108,31 @@ def _copy_section(values: dict[Any, Any], section: str) -> dict[Any, Any] | None
     return values
 
 
+def _value(variable: str, key: str, text: str) -> object:
+    """Return the value that the file would have for this text. It may still be invalid."""
+    if variable == SECRETS:
+        if not isinstance(secrets := read_value(text), list):
+            raise ConfigError(key, """is not a list; write it like '["NEW", "OLD"]'""")
+        return secrets
+    if key == webhooks.SECTION:
+        return read_value(unquote(text))
+    if not is_text(key):
+        text = unquote(text)
+        if text.startswith("[") and text.endswith("]"):
+            return read_value(text)
+    return None if text == "null" and (is_file(key) or not is_text(key)) else as_template(text)
+
+
 def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
     """Return the error with the variable that set its key, or else with its line in `source`."""
     if error.source != UNKNOWN_SOURCE:
         return error
-    for variable, text in environ.items():
-        if text and VARIABLES.get(variable) == error.key:
+    keys = {variable: key_of(variable) for variable in sorted(environ) if environ[variable]}
+    for variable, key in keys.items():
+        if key and variable_of(key) == variable_of(error.key):
             return ConfigError(variable, error.problem, SOURCE)
+    if error.key.startswith(webhooks.SECTION) and webhooks.SECTION in keys.values():
+        return ConfigError(error.key, error.problem, SOURCE)
     written = None
     # A pipe can only be read once.
     if error.key and not error.line and os.path.isfile(source):
@@ -105,6 +149,9 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
                 # YAML reads `no` as false and `010` as 8. The user looks for what was typed.
                 problem = value.value[:60] + problem.removeprefix(shown(read))
             break
+    used = [name for value in written.values for name, _ in VARIABLE.findall(value.value)]
+    if used and not any(name in problem for name in used):
+        return ConfigError(f"{error.key} (from {', '.join(used)})", problem, source, line)
     return ConfigError(error.key, problem, source, line)
 
 
@@ -112,32 +159,34 @@ def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the key that each variable in `environ` sets."""
     given: dict[str, str] = {}
     for variable in sorted(environ):
-        if not variable.startswith(PREFIX) or not environ[variable]:
-            continue
-        if variable not in VARIABLES:
-            if _NOT_SETTINGS.fullmatch(variable):
-                continue
-            known = {name.removeprefix(PREFIX): name for name in VARIABLES}
-            short = variable.removeprefix(PREFIX).upper()
-            close = [name for name in known if name.endswith(f"_{short}")]
-            close = close or difflib.get_close_matches(short, known, 1)
-            advice = f"did you mean {known[close[0]]}?" if close else "see conf/node.yaml"
-            raise ConfigError(variable, f"is not a setting; {advice}", SOURCE)
-        key = VARIABLES[variable]
-        if key in given.values():
-            other = next(name for name in given if given[name] == key)
-            raise ConfigError(variable, f"sets the same as {other}; keep one of them", SOURCE)
-        given[variable] = key
+        if environ[variable] and (key := key_of(variable)):
+            if key in given.values():
+                other = next(name for name in given if given[name] == key)
+                raise ConfigError(variable, f"sets the same as {other}; keep one of them", SOURCE)
+            given[variable] = key
     return given
 
 
-def _value(key: str, text: str) -> object:
-    """Return the value that the file would have for this text. It may still be invalid."""
-    if get_origin(_type_of(key)) is tuple:
-        if re.fullmatch(r"\[.*\]", text.strip()):
-            raise ConfigError(key, f"{shown(text)} has brackets; separate entries by commas alone")
-        return [part.strip() for part in text.strip().removesuffix(",").split(",")]
-    try:
-        return msgspec.convert(text, _type_of(key), strict=False)
-    except msgspec.ValidationError:
-        return text
+def only_used(values: Mapping[Any, Any], environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that a configuration names, and no others."""
+    used = {name for _, text in find_templates(values) for name, _ in VARIABLE.findall(text)}
+    return {name: text for name, text in environ.items() if name in used}
+
+
+def _refuse_unknown(environ: Mapping[str, str], in_file: Iterable[str]) -> None:
+    used = {*in_file, *(name for text in environ.values() for name, _ in VARIABLE.findall(text))}
+    for variable in sorted(environ):
+        is_ours = variable.startswith(PREFIX) and not _NOT_SETTINGS.fullmatch(variable)
+        if is_ours and environ[variable] and not key_of(variable) and variable not in used:
+            raise ConfigError(variable, f"is not a setting; {_advise(variable)}", SOURCE)
+
+
+def _advise(variable: str) -> str:
+    if "WEBHOOK" in variable:
+        keys = ", ".join(webhooks.KEYS).upper()
+        return f"write {variable_of(webhooks.SECTION)}_NAME_KEY, where KEY is one of {keys}"
+    known = {name.removeprefix(PREFIX): name for name in VARIABLES}
+    short = variable.removeprefix(PREFIX).upper()
+    close = [name for name in known if name.endswith(f"_{short}")]
+    close = close or difflib.get_close_matches(short, known, 1)
+    return f"did you mean {known[close[0]]}?" if close else "see conf/node.yaml"

@@ -13,12 +13,10 @@ from itertools import count, filterfalse
 from pathlib import Path
 from typing import Any
 
-import yaml
-
-from dynamo.config.parsing import build
 from dynamo.config.schema import Address, Config
 from dynamo.config.secret_folder import SecretFolder, give_to_owner_of
-from dynamo.config.yaml_text import parse, read_text
+from dynamo.config.yaml_file import resolve
+from dynamo.config.yaml_text import parse, read_text, write_text
 
 PORTS = ("api", "cluster", "s3")
 """The ports that other machines use. `listen.admin` stays as the operator has set it."""
@@ -29,7 +27,7 @@ def is_reachable(config: Config) -> bool:
     return not (config.listen.cluster.is_loopback or config.advertise.cluster.is_loopback)
 
 
-def expanded_values(config: Config, host: str) -> dict[str, Any]:
+def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> dict[str, Any]:
     """Return the new content of a node's configuration file. Others reach the node at `host`.
 
     Raise `ConfigError` if the result is not valid.
@@ -59,7 +57,7 @@ def expanded_values(config: Config, host: str) -> dict[str, Any]:
         section("gossip")["profile"] = "lan"
     values["access"] = "keys"
     values = {name: value for name, value in values.items() if value != {}}
-    build(values, base=config.file.parent, host_name=config.node.name)
+    resolve(values, environ, config.file.parent, config.node.name)
     return values
 
 
@@ -80,7 +78,7 @@ def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> P
     head = f"# `dynamo expand` has written this. The former file is {kept.name}.\n"
     for path, data in (
         (kept, file.read_bytes()),
-        (draft, (head + yaml.safe_dump(dict(values), sort_keys=False)).encode()),
+        (draft, (head + write_text(values)).encode()),
     ):
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as written:
             written.write(data)

@@ -1,7 +1,7 @@
 """Turns the mapping in a configuration file into a checked `Config`.
 
-The checks run in this order: unknown keys, missing keys, addresses, types, values, and values that
-do not go together. Only the first error is reported.
+The checks run in this order: unknown keys, units, missing keys, addresses, types, values, and
+values that do not go together. Only the first error is reported.
 """
 
 from __future__ import annotations
@@ -25,10 +25,13 @@ from dynamo.config.validation import (
     RULES,
     check,
     check_relations,
+    misread,
     refused,
     shown,
 )
 from dynamo.config.webhooks import read_webhooks
+from dynamo.core.input.text import has_variable
+from dynamo.core.input.values import Misread, describe_type, read_values
 from dynamo.core.ring.hosts import PROCESSES_MAX
 
 _SECTIONS = {
@@ -43,6 +46,7 @@ _INVISIBLE = "has an invisible character; type the key and the spaces before it 
 _ACCESS = ("open", "keys")
 _ADDRESSES = ("listen.api", "listen.cluster", "advertise.api", "advertise.cluster")
 _OPTIONAL_ADDRESSES = ("listen.s3", "listen.admin", "advertise.s3")
+_LISTS = ("cluster.seeds", "advertise.names")
 _USUAL_PORTS = {"api": 8001, "cluster": 7001, "seeds": 7001, "s3": 9001, "admin": 8101}
 _PATHS = (
     "tls.cert",
@@ -72,6 +76,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     Relative paths start at the folder `base`. `host_name` is the default of `node.name`.
     """
     sections = _known_sections(values)
+    access = _read_typed(sections, values.get("access"))
     node, listen = sections["node"], sections["listen"]
     for key in ("api", "cluster"):
         if listen.get(key) is None:
@@ -84,7 +89,6 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     if isinstance(node["data_dir"], str | Path):
         check("node.data_dir", node["data_dir"])
         node["data_dir"] = Path(os.path.abspath(base / node["data_dir"]))
-    access = values.get("access")
     if access is not None and access not in _ACCESS:
         raise ConfigError("access", f"{shown(access)} is not a kind of access; use open or keys")
     for full in _PATHS:
@@ -109,6 +113,28 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
             check(key, attrgetter(key)(config))
     check_relations(config)
     return config
+
+
+def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
+    """Put numbers, choices and lists in place of the texts that spell them. Return `access` so."""
+    try:
+        read = read_values({**sections, "access": access}, describe_type(Config))
+    except Misread as error:
+        raise misread(error) from None
+    for name in _SECTIONS:
+        inner = {key for key in sections[name] if f"{name}.{key}" in _INNER}
+        sections[name].update({key: each for key, each in read[name].items() if key not in inner})
+    for name, key in (full.split(".") for full in _LISTS):
+        given = sections[name].get(key)
+        if isinstance(given, str | list):
+            entries = [given] if isinstance(given, str) else given
+            sections[name][key] = [part for entry in entries for part in _split_entry(entry)]
+    return read["access"]
+
+
+def _split_entry(entry: object) -> list[object]:
+    """Return the entries in a text such as "a:7001, b:7001", as one variable may hold them."""
+    return [*re.findall(r"[^\s,;]+", entry)] if isinstance(entry, str) else [entry]
 
 
 def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
@@ -143,6 +169,9 @@ def _known_section(name: str, given: object) -> dict[str, Any]:
         raise ConfigError(name, f"is {shown(given)}; put keys under it: {', '.join(known)}")
     section = dict(given or {})
     for key, value in list(section.items()):
+        if isinstance(key, int) and value is None:
+            problem = "has a number with a comma, which ends the value here; leave the comma out"
+            raise ConfigError(name, problem)
         if key not in known:
             raise _unknown(str(key), f"{name}.")
         if value is None and f"{name}.{key}" in _NULL_IS_LEFT_OUT:
@@ -192,10 +221,6 @@ def _read_addresses(sections: dict[str, dict[str, Any]]) -> None:
     if not isinstance(seeds, list | tuple):
         if seeds is None:
             raise ConfigError("cluster.seeds", "is empty; list some members, or write [] for none")
-        if isinstance(seeds, str):
-            raise ConfigError(
-                "cluster.seeds", f"{shown(seeds)} is not a list; put it in [brackets]"
-            )
         raise refused("cluster.seeds", seeds)
     sections["cluster"]["seeds"] = [_address("cluster.seeds", seed) for seed in seeds]
 
@@ -206,6 +231,8 @@ def _address(key: str, value: object) -> Address:
     try:
         return Address.parse(value if isinstance(value, str) else "")
     except ValueError:
+        if isinstance(value, str) and has_variable(value):
+            raise refused(key, value) from None
         rule = RULES["listen.cluster" if key == "cluster.seeds" else key]
         advice = _advise_address(key, value) or f"use {rule.hint}"
         raise ConfigError(key, f"{shown(value)} is not {rule.what}; {advice}") from None
@@ -217,8 +244,6 @@ def _advise_address(key: str, value: object) -> str:
     if isinstance(value, Mapping):
         return "write no space after its colon"
     text = str(value) if isinstance(value, str) or type(value) is int else ""
-    if key == "cluster.seeds" and re.search(r":[0-9]+[ ;]+\S", text):
-        return "separate the addresses by commas"
     bare = re.sub(r"^[a-z]+://|[/,;]$|[\s“”‘’\"']", "", text)
     guesses = [f"127.0.0.1:{bare.lstrip(':')}"] if re.fullmatch(":?[0-9]+", bare) else [bare]
     for guess in (*guesses, f"{bare}:{port}"):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 
 import attrs
 import msgspec
@@ -18,11 +18,15 @@ from dynamo.core.admission import TARGET_S
 from dynamo.core.delivery.proxies import Proxies
 from dynamo.core.delivery.webhooks import Webhook
 from dynamo.core.feed.listening import KEEP_S
+from dynamo.core.input.values import RATE, SECONDS, SHARE, SIZE
 from dynamo.core.ring.hosts import host_of, index_of
 from dynamo.core.swim.settings import PROFILES, GossipSettings
 from dynamo.errors import DynamoError
 
 UNKNOWN_SOURCE = "configuration"
+
+Seconds = Annotated[float, SECONDS]
+Bytes = Annotated[int, SIZE]
 
 
 class ConfigError(DynamoError):
@@ -252,21 +256,21 @@ class GossipConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """
 
     profile: Literal["lan", "wan", "local"] = "lan"
-    probe_interval: float | None = None
-    probe_timeout: float | None = None
-    probe_deadline: float | None = None
+    probe_interval: Seconds | None = None
+    probe_timeout: Seconds | None = None
+    probe_deadline: Seconds | None = None
     indirect_probes: int | None = None
     stream_probe: bool | None = None
     suspicion_multiplier: float | None = None
     suspicion_max_multiplier: float | None = None
     confirmations: int | None = None
-    gossip_interval: float | None = None
+    gossip_interval: Seconds | None = None
     gossip_fanout: int | None = None
     retransmit_multiplier: int | None = None
-    exchange_interval: float | None = None
-    reconnect_interval: float | None = None
-    seed_interval: float | None = None
-    leave_linger: float | None = None
+    exchange_interval: Seconds | None = None
+    reconnect_interval: Seconds | None = None
+    seed_interval: Seconds | None = None
+    leave_linger: Seconds | None = None
 
     def settings(self) -> GossipSettings:
         """Return the profile's timings with these changes. Raise `ValueError` if they conflict.
@@ -294,35 +298,35 @@ class GossipConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The section `limits`: bounds for sizes, times (in seconds), memory and connections."""
 
-    max_object_bytes: int = 5 * 1024**3
+    max_object_bytes: Bytes = 5 * 1024**3
     """Size of the largest object that the node accepts in one request. S3 clients can join larger
     ones from parts."""
 
-    request_timeout: float = 10.0
+    request_timeout: Seconds = 10.0
     """Time until a request fails, unless it sets a timeout of its own."""
 
-    shutdown_delay: float = 0.0
+    shutdown_delay: Seconds = 0.0
     """Time for which a node that is told to stop still serves, while its clients move to others."""
 
-    shutdown_grace: float = 10.0
+    shutdown_grace: Seconds = 10.0
     """Time that running requests have to finish when the node is stopped."""
 
-    background_latency: float = TARGET_S
+    background_latency: Seconds = TARGET_S
     """99th percentile of request times above which background work slows down."""
 
-    memory_bytes: int = 256 * 1024**2
+    memory_bytes: Bytes = 256 * 1024**2
     """Memory for the bodies of all requests and answers together."""
 
     connections: int = 10_000
     """Client connections that may be open at once."""
 
-    silence_timeout: float = 20.0
+    silence_timeout: Seconds = 20.0
     """Time until a request is dropped if its client stops sending in the middle of it."""
 
-    idle_timeout: float = 75.0
+    idle_timeout: Seconds = 75.0
     """Time until a connection is closed if nobody uses it, or if its client does not read."""
 
-    key_share: float = 0.8
+    key_share: Annotated[float, SHARE] = 0.8
     """Largest part of `memory_bytes`, `connections` and `settings_bytes` that the clients of one
     access key may use."""
 
@@ -332,7 +336,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     buckets_per_key: int = 1000
     """Buckets that one access key may own."""
 
-    settings_bytes: int = 64 * 1024**2
+    settings_bytes: Bytes = 64 * 1024**2
     """Memory for all buckets with their settings and rights. One bucket takes about 1 kB, and so
     does one right. Deleted ones do not count."""
 
@@ -340,13 +344,13 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The section `repair`: anti-entropy between owners, and the scrub of this node's disk."""
 
-    interval: float = 600.0
+    interval: Seconds = 600.0
     """Longest time in seconds between two comparisons with the same peer."""
 
-    scrub_bytes_per_second: int = 8 * 1024**2
+    scrub_bytes_per_second: Annotated[int, RATE] = 8 * 1024**2
     """Highest rate at which the scrub reads the disk."""
 
-    scrub_interval: float = 86400.0
+    scrub_interval: Seconds = 86400.0
     """Shortest time in seconds from the start of one scrub of the whole disk to the next. A scrub
     is spread over half of it."""
 
@@ -354,14 +358,14 @@ class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 class LifecycleConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The section `lifecycle`: the rules by which S3 clients let old files expire."""
 
-    day_seconds: float = 86400.0
+    day_seconds: Seconds = 86400.0
     """Length of a day in the rules. Only tests shorten it, because they cannot wait for days."""
 
 
 class EventsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The section `events`: the feeds of changes, and the webhooks that buckets may use."""
 
-    keep_seconds: float = KEEP_S
+    keep_seconds: Seconds = KEEP_S
     """Time for which the reader of a feed may stay away."""
 
     webhooks: dict[str, Webhook] = {}
@@ -413,6 +417,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     doubts: tuple[str, ...] = ()
     """Sentences about values that look like typing mistakes (`dynamo.config.doubts`). They are no
     setting."""
+
+    verbatim: tuple[str, ...] = ()
+    """The keys that were read as before 0.4.0 (`dynamo.config.verbatim`). They are no setting."""
 
     @property
     def is_exposed(self) -> bool:

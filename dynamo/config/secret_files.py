@@ -6,8 +6,10 @@ A file has one secret. If it has several lines, each of them is a secret of a li
 
 from __future__ import annotations
 
+import codecs
 import stat
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +17,8 @@ import msgspec
 
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import check, is_secret
+from dynamo.config.variables import VARIABLE, Template
+from dynamo.core.input.text import decode_text
 
 FILE_BYTES_MAX = 64 * 1024
 NO_SECRET = "null"
@@ -30,7 +34,8 @@ def read_secrets(config: Config) -> Config:
         if path is None:
             continue
         try:
-            found[key] = read_secret(path, is_list=key == "secret")
+            keeps_mark = f"cluster.{key}_file" in config.verbatim
+            found[key] = read_secret(path, is_list=key == "secret", keeps_mark=keeps_mark)
             check(f"cluster.{key}", found[key])
         except OSError as error:
             problem = f"{path} cannot be read ({error.strerror}); give the path of a readable file"
@@ -42,17 +47,40 @@ def read_secrets(config: Config) -> Config:
     return msgspec.structs.replace(config, cluster=msgspec.structs.replace(config.cluster, **found))
 
 
-def read_secret(path: Path, *, is_list: bool) -> str | tuple[str | None, ...]:
+def find_marked(config: Config) -> Iterator[str]:
+    """Yield the keys whose files with secrets begin with a byte order mark."""
+    for key in _KEYS:
+        if has_mark(getattr(config.cluster, f"{key}_file")):
+            yield f"cluster.{key}_file"
+
+
+def has_mark(path: Path | None) -> bool:
+    """Return True if a file begins with the byte order mark of UTF-8."""
+    # A pipe can only be read once.
+    with suppress(OSError):
+        if path is not None and path.is_file():
+            with path.open("rb") as file:
+                return file.read(3) == codecs.BOM_UTF8
+    return False
+
+
+def read_secret(
+    path: Path, *, is_list: bool, keeps_mark: bool = False
+) -> str | tuple[str | None, ...]:
     """Return the secret in a file, or a tuple if there are several.
 
+    With `keeps_mark`, a byte order mark is part of the secret (`dynamo.config.verbatim`).
     Raise `OSError` if the file cannot be read, and `ValueError` if it is no text with secrets.
     """
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX)
     try:
-        lines = [line for each in data.decode().splitlines() if (line := each.strip())]
-    except UnicodeDecodeError:
-        raise ValueError("is not a text; give a file with the secret alone") from None
+        # Random bytes with a zero among them have always been a secret.
+        is_raw = keeps_mark or (b"\0" in data and _is_utf8(data))
+        text = data.decode() if is_raw else decode_text(data)
+    except ValueError:
+        raise ValueError("is not a text; give a file with the secret alone, in UTF-8") from None
+    lines = [line for each in text.splitlines() if (line := each.strip())]
     if not lines or (len(lines) > 1 and not is_list):
         raise ValueError(f"has {len(lines)} lines with a secret; give a file with one")
     if lines == [NO_SECRET]:
@@ -62,11 +90,22 @@ def read_secret(path: Path, *, is_list: bool) -> str | tuple[str | None, ...]:
     return tuple(None if line == NO_SECRET else line for line in lines)
 
 
+def _is_utf8(data: bytes) -> bool:
+    return data.decode(errors="ignore").encode() == data
+
+
 def has_secrets(values: Any) -> bool:
     """Return True if a part of a configuration has a secret itself, and not in another file."""
     return isinstance(values, Mapping) and any(
-        (is_secret(str(key)) and value) or has_secrets(value) for key, value in values.items()
+        (is_secret(str(key)) and _is_written_out(value)) or has_secrets(value)
+        for key, value in values.items()
     )
+
+
+def _is_written_out(secret: object) -> bool:
+    if isinstance(secret, list):
+        return any(map(_is_written_out, secret))
+    return bool(VARIABLE.sub(r"\2", secret) if isinstance(secret, Template) else secret)
 
 
 def files_open_to_others(config: Config) -> Iterator[Path]:

@@ -28,8 +28,9 @@ from pathlib import Path
 import attrs
 
 from dynamo.config.schema import ConfigError
-from dynamo.config.secret_files import read_secret
+from dynamo.config.secret_files import has_mark, read_secret
 from dynamo.config.validation import check
+from dynamo.config.verbatim import is_verbatim
 from dynamo.storage.disk.files import make_private_folder, remedy, sync_directory
 
 SECRET_BYTES = 32
@@ -74,7 +75,8 @@ class SecretFolder:
         """
         path = self.where / name
         try:
-            found = read_secret(path, is_list=name == "cluster")
+            keeps_mark = has_mark(path) and is_verbatim(self.data_dir, f"secrets/{name}")
+            found = read_secret(path, is_list=name == "cluster", keeps_mark=keeps_mark)
             if name == "admin":
                 check("cluster.admin_token", found)
             return found

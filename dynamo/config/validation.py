@@ -18,6 +18,8 @@ import attrs
 
 from dynamo.config.members import PORT_STEP, member_config
 from dynamo.config.schema import Config, ConfigError, GossipConfig, ReplicationConfig
+from dynamo.core.input.text import has_variable
+from dynamo.core.input.values import Misread
 from dynamo.core.ring.hosts import PROCESSES_MAX
 from dynamo.core.swim.member import (
     IDENTITY_MAX,
@@ -39,22 +41,10 @@ SETTINGS_BYTES_MIN = 1024 * 1024
 SECONDS_RANGE = (0.001, 1_000_000_000)
 """Smallest and largest number of seconds that any key may have."""
 
-_TEXT_KEYS = ("name", "zone", "data_dir", "_file", "audit", ".ca", ".cert", ".key")
-_SECONDS_IN = {
-    "ms": 0.001,
-    "s": 1,
-    "sec": 1,
-    "seconds": 1,
-    "m": 60,
-    "min": 60,
-    "h": 3600,
-    "d": 86400,
-}
-_BYTES = {
-    letter + ending: (1024 if "i" in ending else 1000) ** power
-    for power, letter in enumerate("kmgt", 1)
-    for ending in ("", "b", "i", "ib")
-}
+_NAME_KEYS = ("name", "zone", "data_dir")
+_FILE_KEYS = ("_file", "audit", ".ca", ".cert", ".key")
+
+NOT_REPLACED = "has a variable that nothing has replaced; write it like ${NAME} or ${NAME:-DEFAULT}"
 
 _RANGES = {
     "node.weight": (0.001, 1000),
@@ -186,7 +176,7 @@ RULES: dict[str, Rule] = {
     "gossip.leave_linger": Rule(_SECONDS, "e.g. 1.0", _positive),
     "repair.interval": Rule(_SECONDS, "e.g. 600.0", _positive),
     "limits.max_object_bytes": Rule(
-        "a whole number of bytes of 1 or more", "e.g. 5368709120", lambda value: value >= 1
+        "a size of 1 byte or more", "e.g. 5GiB", lambda value: value >= 1
     ),
     "limits.request_timeout": Rule(_SECONDS, "e.g. 10.0", _positive),
     "limits.shutdown_delay": Rule(
@@ -197,8 +187,8 @@ RULES: dict[str, Rule] = {
     ),
     "limits.background_latency": Rule(_SECONDS, "e.g. 0.05", _positive),
     "limits.memory_bytes": Rule(
-        f"a whole number of bytes of {MEMORY_BYTES_MIN} or more",
-        "e.g. 268435456",
+        f"a size of {MEMORY_BYTES_MIN >> 20} MiB or more",
+        "e.g. 256MiB",
         lambda value: value >= MEMORY_BYTES_MIN,
     ),
     "limits.connections": Rule(
@@ -214,12 +204,12 @@ RULES: dict[str, Rule] = {
         "a whole number of 1 or more", "e.g. 1000", lambda value: value >= 1
     ),
     "limits.settings_bytes": Rule(
-        f"a whole number of bytes of {SETTINGS_BYTES_MIN} or more",
-        "e.g. 67108864",
+        f"a size of {SETTINGS_BYTES_MIN >> 20} MiB or more",
+        "e.g. 64MiB",
         lambda value: value >= SETTINGS_BYTES_MIN,
     ),
     "repair.scrub_bytes_per_second": Rule(
-        "a whole number of bytes of 1 or more", "e.g. 8388608", lambda value: value >= 1
+        "a rate of 1 byte per second or more", "e.g. 8MiB/s", lambda value: value >= 1
     ),
     "repair.scrub_interval": Rule(_SECONDS, "e.g. 86400.0", _positive),
     "lifecycle.day_seconds": Rule(_SECONDS, "86400.0, or less for tests", _positive),
@@ -244,40 +234,36 @@ def is_secret(key: str) -> bool:
     return key.endswith(("secret", "token"))
 
 
+def is_file(key: str) -> bool:
+    """Return True if the value of a key is the path of a file."""
+    return key.endswith(_FILE_KEYS)
+
+
 def is_text(key: str) -> bool:
     """Return True if the value of a key is a name, a path or a secret."""
-    return is_secret(key) or key.endswith(_TEXT_KEYS)
+    return is_secret(key) or is_file(key) or key.endswith(_NAME_KEYS)
 
 
 def refused(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
     rule, told = RULES[key], "the value" if is_secret(key) else shown(value)
-    is_name = is_secret(key) or key.endswith(("name", "zone", "data_dir"))
-    if is_name and value is not None and not isinstance(value, str | list | tuple | dict):
+    if is_text(key) and value is not None and not isinstance(value, str | list | tuple | dict):
         return ConfigError(key, f"{told} is not text; put it in quotes")
+    if isinstance(value, str) and has_variable(value):
+        return ConfigError(key, f"{told} {NOT_REPLACED}")
     if key == "advertise.names" and isinstance(value, list | tuple):
         wrong = (name for name in value if not (isinstance(name, str) and rule.accepts([name])))
         return ConfigError(
             key, f"{shown(next(wrong, value))} is not a host name; use {rule.hint}, without a port"
         )
-    return ConfigError(key, f"{told} is not {rule.what}; use {_meant(rule, value) or rule.hint}")
+    return ConfigError(key, f"{told} is not {rule.what}; use {rule.hint}")
 
 
-def _meant(rule: Rule, value: object) -> str:
-    """Return the number that a text with a unit, with quotes or with a comma means, or ""."""
-    match = re.fullmatch(r"([0-9]{1,15}(?:[.,][0-9]{1,2})?) ?([a-z]*)(/s)?", str(value).lower())
-    if match is None or not isinstance(value, str) or "number" not in rule.what:
-        return ""
-    units = _BYTES if "bytes" in rule.what else _SECONDS_IN if "seconds" in rule.what else {}
-    factor = units.get(match[2]) if match[2] else 1
-    if factor is None:
-        return ""
-    number = f"{float(match[1].replace(',', '.')) * factor:f}".rstrip("0").removesuffix(".")
-    if "." in number and "whole" in rule.what:
-        return ""
-    if match[2]:
-        return f"{number}, without a unit"
-    return f"{number}, without quotes" if number == value else number
+def misread(error: Misread) -> ConfigError:
+    """Return the error for a value that looks like a quantity, but cannot be read."""
+    if has_variable(error.value):
+        return ConfigError(error.path, f"{shown(error.value)} {NOT_REPLACED}")
+    return ConfigError(error.path, f"{shown(error.value)} {error}")
 
 
 def shown(value: object) -> str:
@@ -321,7 +307,7 @@ def _check_processes(config: Config) -> None:
         raise ConfigError(
             "limits.memory_bytes",
             f"{memory} is too little for {count} processes, which share it; use "
-            f"{count * MEMORY_BYTES_MIN} or more, or lower node.processes",
+            f"{count * MEMORY_BYTES_MIN >> 20}MiB or more, or lower node.processes",
         )
     last = member_config(config, count - 1)
     for key, address in (("listen", last.listen.cluster), ("advertise", last.advertise.cluster)):

@@ -8,17 +8,20 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from dynamo.config.schema import ConfigError
+from dynamo.config.schema import ConfigError, Seconds
 from dynamo.config.secret_files import read_secret
-from dynamo.config.validation import shown
+from dynamo.config.validation import NOT_REPLACED, misread, shown
 from dynamo.core.delivery.addresses import parse_url
 from dynamo.core.delivery.webhooks import Webhook
+from dynamo.core.input.pem import read_certificates
+from dynamo.core.input.text import has_variable
+from dynamo.core.input.values import Misread, describe_type, read_values
 
-_SECTION = "events.webhooks"
+SECTION = "events.webhooks"
 _EXAMPLE = '{url: "http://192.0.2.7:8080/"}'
 _SECRETS = ("token", "secret")
 _RANGES = {"records_per_request": (1, 1000), "requests_at_once": (1, 256), "timeout": (1, 3600)}
-_KEYS = ("url", "token", "token_file", "secret", "secret_file", "ca", *_RANGES)
+KEYS = ("url", "token", "token_file", "secret", "secret_file", "ca", *_RANGES)
 
 
 def read_webhooks(given: object, base: Path) -> dict[str, Webhook]:
@@ -26,14 +29,14 @@ def read_webhooks(given: object, base: Path) -> dict[str, Webhook]:
     if given is None:
         return {}
     if not isinstance(given, Mapping):
-        raise ConfigError(_SECTION, f"has no names; put lines like NAME: {_EXAMPLE} under it")
+        raise ConfigError(SECTION, f"has no names; put lines like NAME: {_EXAMPLE} under it")
     found = {}
     for written, values in given.items():
         name = str(written)  # MinIO's users call their first webhook 1.
         if isinstance(written, bool) or not re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", name):
             problem = "is not a name; use up to 64 letters, digits, '_', '.' and '-', in quotes"
-            raise ConfigError(_SECTION, f"{shown(written)} {problem}")
-        found[name] = _read_webhook(f"{_SECTION}.{name}", values, base)
+            raise ConfigError(SECTION, f"{shown(written)} {problem}")
+        found[name] = _read_webhook(f"{SECTION}.{name}", values, base)
     return found
 
 
@@ -42,11 +45,11 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
         raise ConfigError(section, f"has no keys; write NAME: {_EXAMPLE}")
     found: dict[str, Any] = {}
     for key, value in values.items():
-        if key not in _KEYS:
+        if key not in KEYS:
             # What follows the first word may be a secret that lacks its space.
             word = re.split(r"\W", str(key))[0]
-            close = difflib.get_close_matches(word, _KEYS, 1)
-            advice = f"did you mean {close[0]}: VALUE?" if close else f"use {', '.join(_KEYS)}"
+            close = difflib.get_close_matches(word, KEYS, 1)
+            advice = f"did you mean {close[0]}: VALUE?" if close else f"use {', '.join(KEYS)}"
             raise ConfigError(f"{section}.{word}", f"is not a key; {advice}")
         if value is None:
             continue
@@ -58,6 +61,8 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
         except OSError as error:
             problem = f"{base / value} cannot be read ({error.strerror}); give a readable file"
             raise ConfigError(f"{section}.{key}", problem) from None
+        except Misread as error:
+            raise misread(Misread(f"{section}.{key}", error.value, str(error))) from None
         except ValueError as error:
             raise ConfigError(f"{section}.{key}", str(error)) from None
     if "url" not in found:
@@ -69,19 +74,22 @@ def _read_value(key: str, value: object, base: Path) -> object:
     """Return the value for a field of `Webhook`. Raise `ValueError`, or `OSError` for a file."""
     if key in _RANGES:
         (low, high), kinds = _RANGES[key], (int, float) if key == "timeout" else (int,)
+        value = read_values(value, describe_type(Seconds if key == "timeout" else int))
         if type(value) not in kinds or not low <= value <= high:  # type: ignore[operator]
             raise ValueError(f"{shown(value)} is not valid; use a number from {low} to {high}")
         return value
     if not isinstance(value, str) or not value or "\0" in value:
         raise ValueError("is not a text; put it in quotes")
     if key == "url":
+        if has_variable(value) and "://" not in value:
+            raise ValueError(NOT_REPLACED)
         parse_url(value)
         return value
     if key == "ca":
         # Commands read the configuration too, and the modules for TLS take long to load.
         from dynamo.delivery.trust import read_authorities
 
-        text = (base / value).read_text(errors="replace")
+        text = read_certificates((base / value).read_bytes())
         read_authorities(text)
         return text
     secret = value if key in _SECRETS else str(read_secret(base / value, is_list=False))

@@ -6,17 +6,23 @@ import errno
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from dynamo.config.doubts import find_doubts
-from dynamo.config.environment import locate, override
+from dynamo.config.environment import SOURCE, locate, override
 from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError
-from dynamo.config.secret_files import has_secrets, read_secrets
+from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_secrets
+from dynamo.config.variables import expand
+from dynamo.config.verbatim import NOTE, find_verbatim, is_verbatim
 from dynamo.config.yaml_text import parse, read_text
 from dynamo.core.delivery.proxies import Proxies
 from dynamo.storage.disk.files import remedy
+
+NO_FILE = os.devnull
+"""The path for a node that has all its settings from the environment."""
 
 
 def load(
@@ -24,26 +30,52 @@ def load(
 ) -> Config:
     """Return the configuration in the file at `path`, or raise `ConfigError`.
 
-    The settings in `environ` take the place of those in the file. `host_name` becomes the name of
-    the node if neither gives one.
+    The settings in `environ` take the place of those in the file, and its variables that of
+    `${NAME}`. `host_name` becomes the name of the node if neither gives one.
     """
     source, file = os.fspath(path), Path(path).absolute()
+    base = Path.cwd() if source == NO_FILE else file.parent
     try:
-        values, keys = parse(read_text(source))
-        config = build(override(values, environ), base=file.parent, host_name=host_name)
-        config = read_secrets(config)
+        written, keys = parse(read_text(source))
+        if not (values := override(written, environ)):
+            raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
+        config = read_secrets(resolve(values, environ, base, host_name))
         _check_folder(config.node.data_dir)
-        doubts = list(find_doubts(config, keys, environ))
+        doubts = list(find_doubts(config, values, keys, environ))
         if doubts and not (config.node.data_dir / "store").exists():
             raise doubts[0]
     except ConfigError as error:
-        raise locate(error, source, environ) from None
+        raise locate(error, SOURCE if source == NO_FILE else source, environ) from None
+    warnings = [_as_warning(locate(doubt, source, environ)) for doubt in doubts]
     return msgspec.structs.replace(
         config,
-        file=file,
+        file=None if source == NO_FILE else file,
         proxies=Proxies.read(environ),
-        file_with_secrets=file if has_secrets(values) else None,
-        doubts=tuple(_as_warning(locate(doubt, source, environ)) for doubt in doubts),
+        file_with_secrets=file if has_secrets(written) else None,
+        doubts=(*warnings, *(_warn_of_verbatim(config, key) for key in config.verbatim)),
+    )
+
+
+def resolve(
+    values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
+) -> Config:
+    """Return what `build` does for values that may have variables."""
+    verbatim = find_verbatim(values, environ, base, host_name)
+    config = build(expand(values, environ, verbatim), base=base, host_name=host_name)
+    folder = config.node.data_dir
+    own = (f"secrets/{name}" for name in ("cluster", "admin"))
+    marked = (*find_marked(config), *(name for name in own if has_mark(folder / name)))
+    verbatim.update(key for key in marked if is_verbatim(folder, key))
+    return msgspec.structs.replace(config, verbatim=tuple(sorted(verbatim)))
+
+
+def _warn_of_verbatim(config: Config, key: str) -> str:
+    is_marked = key.startswith("secrets/") or key in find_marked(config)
+    what = "its byte order mark is part of the secret" if is_marked else "${…} is not replaced"
+    return (
+        f"{key}: {what}, because this node has run with a release before 0.4.0. If it had this "
+        "value then, its data and its cluster may depend on it. If the value is new, delete the "
+        f"line {key} from {config.node.data_dir / NOTE}, and start the node again."
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -11,12 +10,14 @@ import yaml
 
 from dynamo.config.schema import ConfigError
 from dynamo.config.validation import shown
+from dynamo.config.variables import LEVELS_MAX, VARIABLE, Template, as_template
+from dynamo.core.input.text import BadText, decode_text
 
 FILE_BYTES_MAX = 1 << 20
-LEVELS_MAX = 3
-"""Levels of keys that a valid file can have, as in `cluster.tls.ca`."""
-
 LINES_BACK_MAX = 50
+
+_SIGNS, _STAND_INS = "{}[],?", "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
+"""The signs that end a value inside of brackets, and characters for private use."""
 
 _SYNTAX_ADVICE = (
     (r"\t", "has a tab; use spaces"),
@@ -51,10 +52,41 @@ class Written(NamedTuple):
 
 
 class _Loader(yaml.SafeLoader):
-    """Leaves dates as text, because no setting is a date."""
+    """Leaves dates as text, because no setting is a date. Finds the texts with variables.
+
+    YAML would take the braces in `seeds: [${SEED}]` for its own, so it does not get to see them.
+    """
+
+    def __init__(self, text: str) -> None:
+        self._hides = not set(text) & set(_STAND_INS)
+        hidden = str.maketrans(_SIGNS, _STAND_INS) if self._hides else {}
+        super().__init__(VARIABLE.sub(lambda found: found[0].translate(hidden), text))
+
+    def compose_scalar_node(self, anchor: Any) -> yaml.ScalarNode:
+        node = super().compose_scalar_node(anchor)
+        if self._hides:
+            node.value = node.value.translate(str.maketrans(_STAND_INS, _SIGNS))
+        return node
 
 
+class _Dumper(yaml.SafeDumper):
+    """Keeps the difference between a variable and a text that only looks like one."""
+
+    def represent_text(self, text: str) -> yaml.Node:
+        style = '"' if isinstance(text, Template) else "'" if VARIABLE.search(text) else None
+        return self.represent_scalar(_TEXT, str(text), style)
+
+
+def _construct_text(loader: _Loader, node: Any) -> str:
+    text = str(loader.construct_scalar(node))
+    return text if node.style == "'" else as_template(text)
+
+
+_TEXT = "tag:yaml.org,2002:str"
+_Loader.add_constructor(_TEXT, _construct_text)
 _Loader.add_constructor("tag:yaml.org,2002:timestamp", lambda loader, node: node.value)
+_Dumper.add_representer(str, _Dumper.represent_text)
+_Dumper.add_representer(Template, _Dumper.represent_text)
 
 
 def read_text(path: str) -> str:
@@ -70,15 +102,10 @@ def read_text(path: str) -> str:
         raise ConfigError("", problem) from None
     if len(raw) > FILE_BYTES_MAX:
         raise ConfigError("", f"is larger than {FILE_BYTES_MAX} bytes; give a node's YAML file")
-    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = raw.decode("utf-16" if is_wide else "utf-8-sig")
-        line = text.count("\n", 0, text.index("\0")) + 1 if "\0" in text else 0
-    except UnicodeDecodeError as error:
-        line = raw.count(b"\n", 0, error.start) + 1
-    if line:
-        raise ConfigError("", "is not UTF-8; save the file as UTF-8", line=line)
-    return text
+        return decode_text(raw)
+    except BadText as error:
+        raise ConfigError("", "is not UTF-8; save the file as UTF-8", line=error.line) from None
 
 
 def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
@@ -88,7 +115,7 @@ def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
     """
     keys: dict[str, Written] = {}
     try:
-        root = yaml.compose(text, _Loader)
+        root = _Loader(text).get_single_node()
         if root is not None:
             _collect(root, "", keys, LEVELS_MAX)
         values = None if root is None else _Loader("").construct_document(root)
@@ -101,7 +128,7 @@ def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
         problem = "has a value that cannot be read; compare it with conf/node.yaml"
         raise ConfigError("", problem) from None
     if values is None:
-        raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
+        return {}, keys
     if not isinstance(values, dict):
         held = "a list" if isinstance(values, list) else "no keys"
         raise ConfigError("", f"holds {held}; give sections such as listen: and node:")
@@ -118,6 +145,11 @@ def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
     )
     section = keys.get(key.rpartition(".")[0])
     return keys.get(key) or next(mistyped, None) or (section and Written(section.line, ()))
+
+
+def write_text(values: Mapping[Any, Any]) -> str:
+    """Return the YAML text that `parse` reads as these values."""
+    return yaml.dump(dict(values), Dumper=_Dumper, sort_keys=False)
 
 
 def read_value(text: str) -> object:

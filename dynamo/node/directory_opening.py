@@ -17,6 +17,7 @@ from typing import Any
 import attrs
 
 from dynamo.config import Config
+from dynamo.config.verbatim import note_verbatim
 from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.actors import node_of, random_epoch
 from dynamo.errors import Corrupt, DynamoError
@@ -107,6 +108,8 @@ class _Opening:
     def prepare(self, damage: str = "") -> None:
         """Check the directory, and rebuild its store if that is damaged, or has this `damage`."""
         make_private_folder(str(self.config.node.data_dir))
+        if self.config.node.process == 0:
+            note_verbatim(self.config.node.data_dir, self.config.verbatim)
         self.label = read_label(self.config.node.data_dir)
         if not any(os.path.lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE)):
             self._check_store_is_new()

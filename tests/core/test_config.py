@@ -57,11 +57,6 @@ BAD = [
         "[store.example.com], without a port",
     ),
     (
-        LISTEN + "advertise: {names: store.example}\n",
-        "advertise.names: 'store.example' is not a list of host names without ports; "
-        "use e.g. [store.example.com]",
-    ),
-    (
         LISTEN + 'log: {"a\\nb": 2}\n',
         "log.a\\nb: has an invisible character; type the key and the spaces before it again",
     ),
@@ -178,10 +173,6 @@ BAD = [
     (LISTEN + "cluster: {name: 'a/b'}\n", f"cluster.name: 'a/b' is not {NAME}; use e.g. demo"),
     (LISTEN + "cluster: {name: null}\n", f"cluster.name: null is not {NAME}; use e.g. demo"),
     (
-        LISTEN + "cluster: {seeds: 127.0.0.1:7001}\n",
-        "cluster.seeds: '127.0.0.1:7001' is not a list; put it in [brackets]",
-    ),
-    (
         LISTEN + "cluster: {seeds: [127.0.0.1]}\n",
         f"cluster.seeds: '127.0.0.1' is not {ADDRESS}; did you mean 127.0.0.1:7001?",
     ),
@@ -249,8 +240,8 @@ BAD = [
         "limits.request_timeout: 0.0 is not a number of seconds above 0; use e.g. 10.0",
     ),
     (
-        LISTEN + "limits: {request_timeout: 10s}\n",
-        "limits.request_timeout: '10s' is not a number of seconds above 0; use 10, without a unit",
+        LISTEN + "limits: {request_timeout: 10MB}\n",
+        "limits.request_timeout: '10MB' is no length of time; write it like 30s, 12h, 90d or 1h30m",
     ),
     (
         LISTEN + "limits: {shutdown_grace: -1}\n",
@@ -261,14 +252,13 @@ BAD = [
         "limits.background_latency: 0.0 is not a number of seconds above 0; use e.g. 0.05",
     ),
     (
-        LISTEN + "limits: {max_object_bytes: 5GB}\n",
-        "limits.max_object_bytes: '5GB' is not a whole number of bytes of 1 or more; use "
-        "5000000000, without a unit",
+        LISTEN + "limits: {max_object_bytes: 5GX}\n",
+        "limits.max_object_bytes: '5GX' is no size; write it like 500MB or 1.5TiB",
     ),
     (
         LISTEN + "repair: {scrub_bytes_per_second: 0}\n",
-        "repair.scrub_bytes_per_second: 0 is not a whole number of bytes of 1 or more; "
-        "use e.g. 8388608",
+        "repair.scrub_bytes_per_second: 0 is not a rate of 1 byte per second or more; "
+        "use e.g. 8MiB/s",
     ),
     (
         LISTEN + "repair: {scrub_interval: 0}\n",

@@ -9,6 +9,8 @@ import pytest
 from dynamo.config import Address, ConfigError, load
 from dynamo.config.environment import VARIABLES
 from dynamo.config.validation import RULES
+from dynamo.config.yaml_file import NO_FILE
+from dynamo.core.delivery.webhooks import Webhook
 
 FILE = """
 node: {name: n1, zone: z1}
@@ -26,6 +28,10 @@ BAD = {
     "DYNAMO_DATA_DIR": ("/data", "is not a setting; did you mean DYNAMO_NODE_DATA_DIR?"),
     "DYNAMO_NODE_ZONE": ('"z1"', "'\"z1\"' has quotes, which become part of it; leave them out"),
     "DYNAMO_CLUSTER_SECRET": ("abc\r", "the value has an invisible character; type it again"),
+    "DYNAMO_EVENTS_WEBHOOKS_W_URL": ("host:80", "is not like http://HOST:PORT/PATH or "
+                                     "https://HOST/PATH; write it so"),
+    "DYNAMO_LIMITS_MEMORY_BYTES": ("-1GB", "'-1GB' is negative; leave out the minus"),
+    "DYNAMO_CLUSTER_SECRETS": ("a,b", """is not a list; write it like '["NEW", "OLD"]'"""),
     "DYNAMO_XYZ": ("1", "is not a setting; see conf/node.yaml"),
 }  # fmt: skip
 
@@ -67,7 +73,51 @@ def test_a_variable_takes_the_place_of_the_setting_in_the_file(file: Path) -> No
 
 
 def test_every_setting_has_a_variable() -> None:
-    assert set(VARIABLES.values()) == {*RULES, "access"}
+    assert set(VARIABLES.values()) == {*RULES, "access", "events.webhooks"}
+
+
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {"DYNAMO_EVENTS_WEBHOOKS": '{"w": {"url": "http://192.0.2.7/", "timeout": "1m"}}'},
+        {"DYNAMO_EVENTS_WEBHOOKS": "w: {url: http://192.0.2.7/, timeout: 60}"},
+        {
+            "DYNAMO_EVENTS_WEBHOOKS_W_URL": '"http://192.0.2.7/"\r',
+            "DYNAMO_EVENTS_WEBHOOKS_W_TIMEOUT": "60",
+        },
+    ],
+)
+def test_a_webhook_can_come_from_variables(file: Path, environ: dict[str, str]) -> None:
+    webhooks = load(file, host_name="host", environ=environ).events.webhooks
+    assert webhooks == {"w": Webhook(url="http://192.0.2.7/", timeout=60)}
+
+
+def test_a_variable_gives_a_webhook_of_the_file_its_token(file: Path) -> None:
+    file.write_text(FILE + "events: {webhooks: {My-Hook: {url: 'http://a/', token_file: none}}}")
+    environ = {"DYNAMO_EVENTS_WEBHOOKS_MY_HOOK_TOKEN": "12345"}
+    webhooks = load(file, host_name="host", environ=environ).events.webhooks
+    assert webhooks == {"My-Hook": Webhook(url="http://a/", token="12345")}
+
+
+def test_lists_and_null_can_come_from_variables(file: Path) -> None:
+    file.write_text(FILE + "log: {audit: audit.log}\naccess: keys")
+    environ = {
+        "DYNAMO_CLUSTER_SECRETS": '["new, really", null]',
+        "DYNAMO_JOIN": '["a:7001", "[::1]:7001"]',
+        "DYNAMO_LOG_AUDIT": "null",
+        "DYNAMO_ACCESS": "null",
+    }
+    config = load(file, host_name="host", environ=environ)
+    assert config.cluster.listed_secrets == ("new, really", None)
+    assert config.cluster.seeds == (Address("a", 7001), Address("::1", 7001))
+    assert (config.log.audit, config.access) == (None, None)
+
+
+def test_a_node_needs_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    environ = {"DYNAMO_LISTEN_API": "127.0.0.1:1", "DYNAMO_LISTEN_CLUSTER": "127.0.0.1:2"}
+    config = load(NO_FILE, host_name="host", environ=environ)
+    assert (config.node.data_dir, config.file) == (tmp_path / "data/host", None)
 
 
 def test_other_variables_change_nothing(file: Path) -> None:

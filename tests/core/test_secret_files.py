@@ -45,7 +45,7 @@ def test_the_lines_of_a_file_are_the_secrets_of_a_list(tmp_path: Path) -> None:
         (None, "cannot be read (No such file or directory)"),
         (b"\n", "has 0 lines with a secret"),
         (b"null\n", "says that there is no secret"),
-        (b"\xff\xfe", "is not a text"),
+        (b"\xfe\xfd", "is not a text"),
     ],
 )
 def test_a_file_without_a_secret_is_refused(

@@ -28,10 +28,17 @@ MISTAKES = [
     ("  s3: 9001", 4, "did you mean 127.0.0.1:9001?"),
     ("cluster:\n  seeds:\n  - a:7001\n  - b", 7, "did you mean b:7001?"),
     ("cluster:\n  seeds: [http://a:7001]", 5, "did you mean a:7001?"),
-    ("cluster:\n  seeds: [a:7001 b:7001]", 5, "separate the addresses by commas"),
-    ("limits:\n  max_object_bytes: 5 GiB", 5, "use 5368709120, without a unit"),
-    ("limits:\n  request_timeout: 500ms", 5, "use 0.5, without a unit"),
-    ("replication:\n  n: '3'", 5, "use 3, without quotes"),
+    ("limits:\n  request_timeout: 1M", 5, "'1M' may mean months"),
+    ("limits: {connections: 10,000}", 4, "has a number with a comma"),
+    ("limits:\n  connections: $COUNT", 5, "has a variable that nothing has replaced"),
+    ("  s3: $HOST:9001", 4, "has a variable that nothing has replaced"),
+    ('node:\n  data_dir: "${DATA}"', 5, "needs the variable DATA, which is not set"),
+    ("replication:\n  n: ${N:-many}", 5, "replication.n (from N): 'many' is not a whole number"),
+    (
+        "events:\n  webhooks:\n    a:\n      url: http://a\n      timeout: 1kB",
+        8,
+        "no length of time",
+    ),
     ("cluster:\n  name: x\n  secret:hunter2", 6, "this line has no space after the colon"),
     ("cluster: {secret:hunter2}", 4, "cluster.secret: is not read as a key"),
     ("cluster:\n  secret: *hunter2", 5, "put it in quotes"),
@@ -41,7 +48,8 @@ DOUBTS = [
     ("node:\n  name: “n1”", 5, "'“n1”' has curly quotes"),
     ("node:\n  zone: z1,", 5, "'z1,' ends with a comma"),
     ("node:\n  zone: z1\n    weight 2", 5, "goes on in line 6"),
-    ('node:\n  data_dir: "${DATA}"', 5, "has a variable, which is not expanded"),
+    ("node:\n  data_dir: $DATA", 5, "has a variable that nothing has replaced"),
+    ("limits:\n  connections: 10.000", 5, "10.000 is read as 10"),
     ("limits:\n  request_timeout: 010", 5, "010 is read as 8"),
     ("log:\n  audit: none", 5, "'none' is taken as that word"),
     ("cluster:\n  secret: #hunter2", 5, "YAML reads no value"),
@@ -65,7 +73,7 @@ def test_a_mistake_is_named_with_its_line(tmp_path, text, line, says):
 
 @pytest.mark.parametrize(("text", "line", "says"), DOUBTS)
 def test_a_node_with_data_starts_as_before_and_warns(tmp_path, text, line, says):
-    for folder in ("data/host", "data/“n1”", "${DATA}"):
+    for folder in ("data/host", "data/“n1”", "$DATA"):
         (tmp_path / folder / "store").mkdir(parents=True)
     (warning,) = read(tmp_path, text).doubts
     assert f"line {line}: " in warning

@@ -130,7 +130,7 @@ def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
 
     changed = []
     try:
-        planned = [expanded_values(config, host) for config in configs]
+        planned = [expanded_values(config, host, os.environ) for config in configs]
         for config, values in zip(configs, planned, strict=True):
             kept = store_expansion(config, values, secret)
             if kept is not None:

@@ -110,11 +110,11 @@ def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:
 
     Machines that were made from one image often have.
     """
-    from dynamo.config import build
     from dynamo.config.first_start import other_seeds
     from dynamo.config.seed_inquiry import has_seed_named
+    from dynamo.config.yaml_file import resolve
 
-    config = build(values, base=Path(conf).absolute().parent)
+    config = resolve(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
     name = config.node.name
     is_new = name == socket.gethostname() and not (config.node.data_dir / "store").exists()
     if is_new and has_seed_named(other_seeds(config), name):
@@ -124,23 +124,23 @@ def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:
 
 def _configure(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. If anything is wrong, no file stays."""
-    import yaml
-
-    from dynamo.config import build, load
+    from dynamo.config.environment import only_used
     from dynamo.config.secret_files import has_secrets
     from dynamo.config.secret_folder import SecretFolder
+    from dynamo.config.yaml_file import load, resolve
+    from dynamo.config.yaml_text import write_text
 
     path = Path(conf).absolute()
-    config = build(values, base=path.parent, host_name=socket.gethostname())
+    config = resolve(values, os.environ, path.parent, socket.gethostname())
     is_named = "name" in values.get("cluster", {})
     name, secret = _name_and_secret(config, is_named)
     if name != config.cluster.name:
         values.setdefault("cluster", {})["name"] = name
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.touch(0o600 if has_secrets(values.get("cluster")) else 0o666, exist_ok=False)
+    path.touch(0o600 if has_secrets(values) else 0o666, exist_ok=False)
     try:
-        path.write_text(HEAD + yaml.safe_dump(values, sort_keys=False))
-        config = load(conf, host_name=socket.gethostname())
+        path.write_text(HEAD + write_text(values))
+        config = load(conf, host_name=socket.gethostname(), environ=only_used(values, os.environ))
         if secret:
             _store_secret(config, secret)
         if "name" in values.get("cluster", {}) and not (config.node.data_dir / "store").exists():
@@ -200,17 +200,18 @@ def _values(
 ) -> dict[str, Any]:
     """Return the content of the configuration file."""
     from dynamo.config.validation import is_text
+    from dynamo.config.variables import as_template
     from dynamo.config.yaml_text import read_value
 
     listen = address if is_loopback(address) else anywhere(address)
     values: dict[str, Any] = {
-        "node": {"name": name or socket.gethostname()},
+        "node": {"name": as_template(name or "") or socket.gethostname()},
         "listen": {key: with_port(listen, port) for key, port in PORTS.items()},
     }
     if listen != address:
         values["advertise"] = {key: with_port(address, port) for key, port in PORTS.items()}
     if seeds:
-        values["cluster"] = {"seeds": list(seeds)}
+        values["cluster"] = {"seeds": [as_template(seed) for seed in seeds]}
     for setting in settings:
         key, equals, text = setting.partition("=")
         *sections, field = key.split(".")
@@ -223,7 +224,7 @@ def _values(
                 raise click.UsageError(f"{key} is no setting, because {section} has no keys.")
         # A name such as 007 or no stays as it is typed.
         is_plain = is_text(key) and not text.startswith(("[", '"', "'")) and text != "null"
-        place[field] = text if is_plain else read_value(text)
+        place[field] = as_template(text) if is_plain else read_value(text)
     return values
 
 

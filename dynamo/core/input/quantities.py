@@ -10,6 +10,8 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 
+from dynamo.core.input.text import MARK, has_variable, unquote
+
 CHARS_MAX = 100
 """No quantity is longer. So no text can make a reader compute for long."""
 
@@ -48,7 +50,6 @@ _ISO_TIME = re.compile(r"P((?:[0-9.]+[YWD])*)(?:T((?:[0-9.]+[HMS])+))?")
 _GROUPS = re.compile(r"[+-]?[1-9][0-9]{0,2}([ ,.'])[0-9]{3}(\1[0-9]{3})*")
 _PLAIN = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]{1,2})?")
 _PER_SECOND = re.compile(r" ?(/ ?s(ec(ond)?)?|per second|(?<=b)ps)$", re.IGNORECASE)
-_VARIABLE = re.compile(r"\$\{.*\}|\$[A-Za-z_]\w*|%[A-Za-z_]\w*%|\$\(\w+\)")
 
 
 class NoQuantity(ValueError):
@@ -69,8 +70,6 @@ def read_share(text: str) -> float:
 def read_whole(text: str) -> int:
     """Return the whole number in a text such as "3", "3.0" or "10,000"."""
     refusal = "is no whole number; write it like 3"
-    if re.fullmatch(r"[1-9][0-9]{0,2}\.000", number := text.strip()):
-        raise _two_meanings(number, number[:-4])
     amount = _read_amount(text, {"": 1}, refusal, is_whole=True)
     if amount.denominator != 1:
         raise NoQuantity(refusal)
@@ -146,10 +145,8 @@ def _tidy(text: str) -> str:
     """Return a text with plain blanks, and without the quotes that a file of variables may keep."""
     if len(text) > CHARS_MAX:
         raise NoQuantity("is too long; write a number")
-    text = " ".join(text.replace("\ufeff", "").split())
-    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        text = text[1:-1].strip()
-    if _VARIABLE.fullmatch(text):
+    text = unquote(" ".join(text.replace(MARK, "").split()))
+    if has_variable(text):
         raise ValueError("is a variable that nothing has replaced; write its value")
     return text
 
@@ -181,7 +178,7 @@ def _read_digits(text: str, refusal: str, *, is_whole: bool = False) -> Fraction
         is_grouped = groups[2] or groups[1] in " '" or (groups[1] == "," and is_whole)
         if is_grouped:
             return Fraction(text.replace(groups[1], ""))
-        if groups[1] == ",":
+        if groups[1] == "," or is_whole:
             raise _two_meanings(text, text.replace(",", ".").rstrip("0").removesuffix("."))
     text = text.replace(",", ".")
     if not _PLAIN.fullmatch(text):

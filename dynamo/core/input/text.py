@@ -22,6 +22,10 @@ _ENCODINGS = (
 )
 """The first bytes of a text in each encoding but UTF-8."""
 
+_VARIABLE = re.compile(
+    r"\$\{\w.*\}|^(\$[A-Z_]+|%[A-Z_]+%)(?=[/\\:]|$)|\$\([A-Z_]{2,}\)|^\{\{.*\}\}$"
+)
+
 _JSON_MISTAKES = (
     (r"[“”„‘’«»]", "has curly quotes; use straight double quotes"),
     (r"'", "has single quotes; use double quotes"),
@@ -57,6 +61,18 @@ def decode_text(data: bytes) -> str:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise BadText(line, "is not UTF-8; save it as UTF-8")
     return text.lstrip(MARK)
+
+
+def unquote(text: str) -> str:
+    """Return a value without blanks and quotes around it, which a file of variables may keep."""
+    text = text.strip().lstrip(MARK)
+    is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
+    return text[1:-1].strip() if is_quoted else text
+
+
+def has_variable(text: str) -> bool:
+    """Return True if a text has a variable as shells, Windows, Kubernetes or templates write it."""
+    return _VARIABLE.search(text) is not None
 
 
 def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = dict) -> Any:

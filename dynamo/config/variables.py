@@ -1,0 +1,86 @@
+"""Variables inside the value of a setting: `${NAME}`, or `${NAME:-default}`.
+
+A value in single quotes has none. A variable that is empty counts as not set. What a variable holds
+is never read as YAML, so it may have any character.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterator, Mapping
+from typing import Any
+
+from dynamo.config.schema import ConfigError
+
+VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)(?::-([^{}\n]*))?\}")
+LEVELS_MAX = 4
+"""Levels of keys that a valid file can have, as in `events.webhooks.NAME.url`."""
+
+
+class Template(str):
+    """A text whose variables are to be replaced."""
+
+    __slots__ = ()
+
+
+def as_template(text: str) -> str:
+    """Return the text as a `Template` if it has variables."""
+    return Template(text) if VARIABLE.search(text) else text
+
+
+def find_templates(
+    values: Mapping[Any, Any], prefix: str = "", levels: int = LEVELS_MAX
+) -> Iterator[tuple[str, Template]]:
+    """Yield each text with variables in a configuration, with its full key."""
+    for name, value in values.items():
+        if isinstance(value, Mapping) and levels > 1:
+            yield from find_templates(value, f"{prefix}{name}.", levels - 1)
+        for each in value if isinstance(value, list) else [value]:
+            if isinstance(each, Template):
+                yield f"{prefix}{name}", each
+
+
+def expand(
+    values: Mapping[Any, Any],
+    environ: Mapping[str, str],
+    verbatim: Container[str] = (),
+    prefix: str = "",
+    levels: int = LEVELS_MAX,
+) -> dict[Any, Any]:
+    """Return a configuration with the values of its variables, except under the keys `verbatim`.
+
+    A key or an entry of which nothing remains, as of `${NAME:-}`, is left out. Raise `ConfigError`
+    for a variable that is not set.
+    """
+
+    def fill(key: str, value: object) -> list[object]:
+        if not isinstance(value, Template):
+            return [value]
+        text = str(value) if key in verbatim else expand_text(key, value, environ)
+        return [text] if text else []
+
+    found: dict[Any, Any] = {}
+    for name, value in values.items():
+        key = f"{prefix}{name}"
+        if isinstance(value, Mapping) and levels > 1:
+            found[name] = expand(value, environ, verbatim, f"{key}.", levels - 1)
+        elif isinstance(value, list):
+            found[name] = [filled for each in value for filled in fill(key, each)]
+        else:
+            found.update((name, filled) for filled in fill(key, value))
+    return found
+
+
+def find_unset(text: str, environ: Mapping[str, str]) -> str:
+    """Return the name of the first variable in a text that has no value and no default, or ""."""
+    needed = (found[1] for found in VARIABLE.finditer(text) if found[2] is None)
+    return next((name for name in needed if not environ.get(name)), "")
+
+
+def expand_text(key: str, text: str, environ: Mapping[str, str]) -> str:
+    """Return the value of a key with the values of its variables, or raise `ConfigError`."""
+    if name := find_unset(text, environ):
+        state = "is empty" if name in environ else "is not set"
+        advice = f"set it, or write ${{{name}:-DEFAULT}}. In the file, 'single quotes' keep a text"
+        raise ConfigError(key, f"needs the variable {name}, which {state}; {advice} as it is")
+    return str(VARIABLE.sub(lambda found: environ.get(found[1]) or found[2], text))

@@ -1,0 +1,76 @@
+"""The settings that a node goes on reading letter by letter, as releases before 0.4.0 did.
+
+For them, `${NAME}` was a text like any other, and a byte order mark was part of a secret. The name,
+the data and the cluster of a node may depend on that. So at its first start with a later release, a
+node lists such settings in the file `verbatim` of its data directory. All others, also those that
+are added later, are read as usual. The list of a new node is empty.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from dynamo.config.validation import is_text
+from dynamo.config.variables import expand, find_templates, find_unset
+from dynamo.storage.disk.files import sync_directory
+
+NOTE = "verbatim"
+HEAD = "# These settings keep the meaning that they had before 0.4.0. See docs/SETTINGS.md.\n"
+
+_IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster.secret")
+"""With another value for one of these, a node would lose its data or its place in the cluster."""
+
+
+def is_verbatim(data_dir: Path, key: str) -> bool:
+    """Return True if the node of this data directory may depend on the earlier reading of a key."""
+    try:
+        return key in (data_dir / NOTE).read_text("utf-8", "replace").split()
+    except (OSError, ValueError):
+        return any(os.path.exists(data_dir / part) for part in ("store", "chunks"))
+
+
+def find_verbatim(
+    values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
+) -> set[str]:
+    """Return the keys whose variables must stay as they are written.
+
+    A key that the node's identity does not depend on only stays if its variable is not set, so that
+    the node still starts.
+    """
+    doubtful = {
+        key
+        for key, text in find_templates(values)
+        if key in _IDENTITY
+        or ((is_text(key) or key.endswith(".url")) and find_unset(text, environ))
+    }
+    if not doubtful:
+        return doubtful
+    node = values["node"] if isinstance(values.get("node"), Mapping) else {}
+    place_key = "data_dir" if node.get("data_dir") is not None else "name"
+
+    def find_folder(given: Mapping[str, Any]) -> Path:
+        return base / str(given.get("data_dir") or f"data/{given.get('name') or host_name}")
+
+    folder = find_folder(node)
+    if f"node.{place_key}" in doubtful and not is_verbatim(folder, f"node.{place_key}"):
+        doubtful.remove(f"node.{place_key}")
+        folder = find_folder(expand({place_key: node[place_key]}, environ, prefix="node."))
+    return {key for key in doubtful if is_verbatim(folder, key)}
+
+
+def note_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
+    """Write the list into a data directory that has none. Call this before its store is made."""
+    note, draft = data_dir / NOTE, data_dir / f".{NOTE}.new"
+    # A node with a full disk must start. It reads the same settings verbatim again.
+    with suppress(OSError):
+        if not note.exists():
+            with draft.open("w", encoding="utf-8") as file:
+                file.writelines((HEAD, *(f"{key}\n" for key in sorted(keys))))
+                file.flush()
+                os.fsync(file.fileno())
+            draft.replace(note)
+            sync_directory(str(data_dir))
