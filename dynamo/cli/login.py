@@ -19,6 +19,8 @@ from urllib.parse import urlsplit
 
 from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
+from dynamo.core.input.pem import read_certificates
+from dynamo.core.input.text import MARK
 
 FILE_BYTES_MAX = 1024 * 1024
 REPLACED = ".replaced"
@@ -83,8 +85,8 @@ def _tls_context(ca: str) -> SSLContext:
         context.load_verify_locations(cadata=ca)
     except (SSLError, ValueError):
         raise Failure(
-            "The certificate authority is no PEM file. It is secrets/ca.pem in a node's data "
-            "directory.",
+            "The certificate authority is damaged. Copy secrets/ca.pem from a node's data "
+            "directory again.",
             WRONG_USE,
         ) from None
     return context
@@ -168,7 +170,7 @@ def read_variable(name: str) -> str:
 
 def check_credential(text: str, source: str) -> str:
     """Return a credential without the blanks around it. Raise `Failure` if it cannot be sent."""
-    text = text.strip().removeprefix("\ufeff")
+    text = text.strip().removeprefix(MARK)
     if not text.isprintable() or max(text, default="") > "\xff":
         raise Failure(
             f"{source} has a character that no key or token has, such as a curly quote or a line "
@@ -185,8 +187,9 @@ def _read_ca(path: str) -> str:
 def read_ca(path: str) -> str:
     """Return the certificates in a file. Raise `Failure` if it cannot be read."""
     try:
-        with open(path, encoding="ascii") as file:
-            return file.read(FILE_BYTES_MAX)
-    except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", None) or "it is no PEM file"
-        raise Failure(f"{path} cannot be read: {why}.", WRONG_USE) from None
+        with open(path, "rb") as file:
+            return read_certificates(file.read(FILE_BYTES_MAX))
+    except OSError as error:
+        raise Failure(f"{path} cannot be read: {error.strerror}.", WRONG_USE) from None
+    except ValueError as error:
+        raise Failure(f"The certificate authority {path} {error}.", WRONG_USE) from None

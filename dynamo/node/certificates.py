@@ -7,14 +7,14 @@ certificates of its own (`dynamo.wire.client_certificates`, `dynamo.wire.member_
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from OpenSSL import SSL, crypto
 from twisted.internet.interfaces import IOpenSSLContextFactory
@@ -23,6 +23,7 @@ from zope.interface import implementer
 
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ClusterConfig, Config
+from dynamo.core.input.pem import read_certificates, read_private_key
 from dynamo.core.ring.hosts import host_of
 from dynamo.core.swim.member import MemberRecord
 from dynamo.errors import DynamoError
@@ -48,6 +49,16 @@ def _nothing() -> None:
 
 _WRONG_TIME = (9, 10)
 """OpenSSL's codes for a certificate that has not begun, and for one that has ended."""
+
+_UNSIGNED = (2, 7, 18, 19, 20, 21)
+"""OpenSSL's codes for a certificate whose chain leads to none of the authorities."""
+
+_WEAKNESSES = {
+    "key too small": "Its key, or that of its authority, is too short. RSA needs 2048 bits.",
+    "md too weak": "It is signed with MD5 or SHA-1. Have it signed with SHA-256.",
+}
+
+FILE_BYTES_MAX = 4 << 20
 
 log = make_logger()
 
@@ -223,9 +234,9 @@ def _load_for_clients(cert: Path, key: Path) -> Loaded:
 
     Raise `BadCertificate` if the files do not work.
     """
-    certificate, private = _read_files([cert, key])
-    with _explained([cert, key]):
-        return _make_context(certificate, private)
+    shown = _read_pair("tls", cert, key)
+    with _explained("tls"):
+        return _make_context(shown.certificate, shown.key)
 
 
 def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWithKey) -> Loaded:
@@ -234,12 +245,16 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
     `files` are those in `cluster.tls`. If it only has the authorities, the member shows the
     certificate `derived`. Raise `BadCertificate` if others would refuse the certificate.
     """
-    authorities, *own = _read_files(files)
-    shown = CertificateWithKey(*own) if own else derived
-    with _explained(files):
+    authorities, own = _read_file("cluster.tls.ca", files[0], _read_chain), files[1:]
+    shown = _read_pair("cluster.tls", *own) if own else derived
+    with _explained("cluster.tls"):
         context = member_context(shown, authorities)
         certificate, *chain = x509.load_pem_x509_certificates(shown.certificate)
-    where = files[1] if own else "The certificate that is made from the cluster's secret"
+    where = (
+        f"cluster.tls.cert: {files[1]}"
+        if own
+        else "cluster.tls.ca: The certificate that is made from the cluster's secret"
+    )
     store = context.get_cert_store()
     assert store is not None
     try:
@@ -251,6 +266,8 @@ def _load_for_members(files: Sequence[Path], name: str, derived: CertificateWith
     except crypto.X509StoreContextError as error:
         if error.errors[0] in _WRONG_TIME:
             why = "It has ended or not begun, or its authority has. Check the clock, or renew it."
+        elif own and error.errors[0] not in _UNSIGNED:
+            why = f"OpenSSL says: {error.errors[2]}."
         elif own:
             why = "No authority in that file has signed it. Add the one that has."
         else:
@@ -277,24 +294,68 @@ def _is_for_both_sides(certificate: x509.Certificate) -> bool:
     return {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH} <= set(usage)
 
 
-def _read_files(files: Sequence[Path]) -> list[bytes]:
+def _read_file(setting: str, path: Path, read: Callable[[bytes], str]) -> bytes:
+    """Return what `read` finds in the file of a setting, in PEM. Raise `BadCertificate`."""
     try:
-        return [file.read_bytes() for file in files]
+        with path.open("rb") as file:
+            return read(file.read(FILE_BYTES_MAX)).encode()
     except OSError as error:
-        raise BadCertificate(f"{error.filename} cannot be read: {error.strerror}.") from None
+        raise BadCertificate(f"{setting}: {path} cannot be read: {error.strerror}.") from None
+    except ValueError as error:
+        raise BadCertificate(f"{setting}: {path} {error}.") from None
+
+
+def _read_chain(data: bytes) -> str:
+    text = read_certificates(data)
+    try:
+        x509.load_pem_x509_certificates(text.encode())
+    except (ValueError, x509.InvalidVersion):
+        raise ValueError("has a certificate that is damaged; copy it again") from None
+    return text
+
+
+def _read_key(data: bytes) -> str:
+    text = read_private_key(data)
+    try:
+        load_pem_private_key(text.encode(), None)
+    except UnsupportedAlgorithm:
+        raise ValueError("has a kind of key that TLS lacks; use RSA, P-256 or Ed25519") from None
+    except (ValueError, TypeError):
+        raise ValueError("has a private key that is damaged; copy it again") from None
+    return text
+
+
+def _read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
+    """Return the files `cert` and `key` of a section. The key's own certificate comes first."""
+    chain = x509.load_pem_x509_certificates(_read_file(f"{section}.cert", cert, _read_chain))
+    private = _read_file(f"{section}.key", key, _read_key)
+    public = load_pem_private_key(private, None).public_key()
+
+    def is_own(certificate: x509.Certificate) -> bool:
+        with suppress(UnsupportedAlgorithm, ValueError):
+            return certificate.public_key() == public
+        return False
+
+    if not any(map(is_own, chain)):
+        raise BadCertificate(
+            f"{section}.key: The key in {key} does not belong to the certificate in {cert}, which "
+            f"is for {chain[0].subject.rfc4514_string()!r}. Give the key of its request."
+        )
+    chain.sort(key=is_own, reverse=True)
+    return CertificateWithKey(b"".join(each.public_bytes(Encoding.PEM) for each in chain), private)
 
 
 @contextmanager
-def _explained(files: Sequence[Path]) -> Iterator[None]:
-    """Raise `BadCertificate` for the errors of OpenSSL. The last of `files` has the key."""
+def _explained(section: str) -> Iterator[None]:
+    """Raise `BadCertificate` if OpenSSL refuses the certificate and the key of a section."""
     try:
         yield
-    except (UnsupportedAlgorithm, ValueError, TypeError):
-        names = " or ".join(map(str, files))
-        raise BadCertificate(f"{names} is no PEM file of a certificate or key.") from None
-    except SSL.Error:
+    except (SSL.Error, TypeError, ValueError) as error:
+        said = error.args[0][-1][-1] if isinstance(error, SSL.Error) and error.args[0] else error
+        why = next((why for word, why in _WEAKNESSES.items() if word in str(said)), "")
         raise BadCertificate(
-            f"The key in {files[-1]} does not belong to the certificate."
+            f"{section}.cert: OpenSSL refuses the certificate ({said}). "
+            f"{why or 'Get one with a key of the kind RSA, P-256 or Ed25519.'}"
         ) from None
 
 

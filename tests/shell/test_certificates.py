@@ -15,7 +15,13 @@ from typing import Any
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL import SSL
 from twisted.internet.defer import Deferred
@@ -194,6 +200,47 @@ def test_a_node_does_not_start_with_a_broken_certificate(
     tls = {"cert": str(tmp_path / "cert.pem"), "key": str(tmp_path / "key.pem")}
     with pytest.raises(BadCertificate, match=r"cert\.pem"):
         certificate(Clock(), tls=tls)
+
+
+def locked(pem: bytes) -> bytes:
+    key = load_pem_private_key(pem, None)
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"abc"))
+
+
+def cut_short(pem: bytes) -> bytes:
+    first, _, *rest = pem.splitlines(keepends=True)
+    return b"".join((first, *rest))
+
+
+@pytest.mark.parametrize(
+    ("changed", "change", "why"),
+    [
+        ("key", lambda made: locked(made.key), "is encrypted with a passphrase"),
+        ("key", lambda made: made.certificate, "has a certificate, but no private key"),
+        ("key", lambda made: cut_short(made.key), "has a private key that is damaged"),
+        ("cert", lambda made: made.key, "has a private key, but no certificate"),
+        ("cert", lambda made: cut_short(made.certificate), "has a certificate that is damaged"),
+    ],
+)
+def test_a_refusal_names_the_setting_the_file_and_the_cause(
+    tmp_path: Path, changed: str, change: Callable[[Any], bytes], why: str
+) -> None:
+    store(tmp_path, SECRET)
+    tls = {"cert": str(tmp_path / "cert.pem"), "key": str(tmp_path / "key.pem")}
+    Path(tls[changed]).write_bytes(change(issue(SECRET, "demo", ["localhost"], NOW)))
+    with pytest.raises(BadCertificate, match=re.escape(f"tls.{changed}: {tls[changed]} {why}")):
+        certificate(Clock(), tls=tls)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_one_file_from_windows_may_have_the_key_and_the_chain_in_any_order(
+    tmp_path: Path, encoding: str
+) -> None:
+    made, ca = issue(SECRET, "demo", ["localhost"], NOW), client_authorities([SECRET], "demo")
+    file = tmp_path / "all.pem"
+    file.write_text((ca + made.key + made.certificate).decode(), encoding, newline="\r\n")
+    shown = certificate(Clock(), tls={"cert": str(file), "key": str(file)})
+    assert talk(shown.getContext(), ca, "localhost")
 
 
 # Members.
