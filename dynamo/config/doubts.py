@@ -46,7 +46,9 @@ def find_doubts(
     `values` has both, before their variables are replaced.
     """
     variables = given_variables(environ).items()
-    given = {key: "" if name == SECRETS else as_template(environ[name]) for name, key in variables}
+    given = {
+        key: "" if name == SECRETS else as_template(str(environ[name])) for name, key in variables
+    }
     given.update(find_templates(values))
     for key, text in given.items():
         if key not in config.verbatim and not (is_file(key) and text == "null"):

@@ -73,7 +73,7 @@ def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[A
         *sections, field = _split_key(key, merged)
         told = _copy_section(merged, sections)
         if told is not None:
-            told[field] = _value(variable, key, environ[variable])
+            told[field] = _value(variable, key, str(environ[variable]))
             # A secret and a file with the secret are two ways to give the same.
             other = field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
             if key.removesuffix(field) + other not in given.values():
@@ -174,7 +174,8 @@ def only_used(values: Mapping[Any, Any], environ: Mapping[str, str]) -> dict[str
 
 
 def _refuse_unknown(environ: Mapping[str, str], in_file: Iterable[str]) -> None:
-    used = {*in_file, *(name for text in environ.values() for name, _ in VARIABLE.findall(text))}
+    ours = " ".join(str(text) for variable, text in environ.items() if key_of(variable))
+    used = {*in_file, *(name for name, _ in VARIABLE.findall(ours))}
     for variable in sorted(environ):
         is_ours = variable.startswith(PREFIX) and not _NOT_SETTINGS.fullmatch(variable)
         if is_ours and environ[variable] and not key_of(variable) and variable not in used:

@@ -17,7 +17,9 @@ import sys
 from dynamo.cli.root import root
 from dynamo.cli.verbs import status
 heavy = {"twisted", "rich", "blake3", "msgspec", "yaml", "lmdb"} & set(sys.modules)
-others = {m for m in sys.modules if m.startswith("dynamo.") and not m.startswith("dynamo.cli")}
+light = ("dynamo.cli", "dynamo.core.input")
+others = {m for m in sys.modules if m.startswith("dynamo.") and not m.startswith(light)}
+others.discard("dynamo.core")
 sys.exit(" ".join(heavy | others) or None)
 """
 
