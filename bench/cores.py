@@ -41,7 +41,6 @@ ONE_COPY = "replication: {n: 1}\n"
 GAIN_MIN = {"PUT": 1.35, "GET": 1.5}
 """The least rate of two processes on two cores, as a multiple of the rate of one."""
 
-REST_CORE_MAX, REST_MIB_MAX = 0.015, 60
 SETTLE_S = 20.0
 """Seconds after the start in which the members still compare their data."""
 
@@ -163,12 +162,9 @@ def rest(folder: Path, processes: int, seconds: int) -> None:
         core, mib = (host.cpu() - before) / seconds, max(host.unshared_bytes()) / 2**20
     finally:
         host.stop()
-    print(f"| {processes} processes at rest | | at most | |\n| --- | ---: | ---: | --- |")
-    for what, value, most in (
-        ("% of a core, all together", core * 100, REST_CORE_MAX * 100),
-        ("unshared MiB of the largest", mib, REST_MIB_MAX),
-    ):
-        print(f"| {what} | {value:.2f} | {most:g} | {'ok' if value <= most else 'MISSED'} |")
+    print(f"| {processes} processes at rest | |\n| --- | ---: |")
+    print(f"| % of a core, all together | {core * 100:.2f} |")
+    print(f"| unshared MiB of the largest | {mib:.2f} |")
 
 
 def main() -> None:

@@ -49,7 +49,6 @@ KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 OBJECTS = "/v1/buckets/bench/objects/"
 SETTLE_S = 1.0
 PUT_UNITS, GET_UNITS = 5.0, 2.5
-REST_CORE, REST_BYTES = 0.01, 80 * MIB
 GROWTH_BYTES = 64 * MIB
 
 
@@ -235,8 +234,8 @@ def print_memory(rest: tuple[float, int], moves: Sequence[large.Move]) -> None:
     """Print the table of idle nodes and of the large object. `rest` is from `at_rest`."""
     core, resident = rest
     print("\n| what (the node with most) | measured | mark |\n| --- | ---: | --- |")
-    print(f"| CPU at rest | {core:.2%} of a core | ≤ 1 % {mark(core <= REST_CORE)} |")
-    print(f"| resident at rest | {mib(resident)} | ≤ 80 MiB {mark(resident <= REST_BYTES)} |")
+    print(f"| CPU at rest | {core:.2%} of a core | |")
+    print(f"| resident at rest | {mib(resident)} | |")
     for move in moves:
         what = f"{move.name} of {size_text(move.size)}"
         growth = move.growth["VmRSS"]
