@@ -1,9 +1,9 @@
 """Finds functions that block the reactor for too long.
 
 The reactor runs one function at a time. While one of them runs, all clients, peers and timers wait.
-The functions by which work enters a node are `timed`. Each call that takes longer than `LIMIT_S` is
-counted by its name in the metric `dynamo_long_turns_total`. One that takes longer than `LOGGED_S`
-is logged, at most once a minute.
+The functions by which work enters a node are `timed`, or measure themselves. Each call that takes
+longer than `LIMIT_S` is counted by its name in the metric `dynamo_long_turns_total`. One that takes
+longer than `LOGGED_S` is logged, at most once a minute.
 
 The watch belongs to the process, as the reactor does. In the simulator nobody starts it.
 """
@@ -47,11 +47,11 @@ class TurnWatch:
         """Begin to measure, with a monotonic clock."""
         self.seconds = seconds
 
-    def end_turn(self, began: float, now: float) -> None:
-        """Count the present turn if it was long."""
-        name, self.name, took, counts = self.name, "", now - began, self.counts
-        if took <= LIMIT_S:
+    def note(self, name: str, took: float) -> None:
+        """Count a call of `took` seconds if it was long, unless a timed function has made it."""
+        if took <= LIMIT_S or self.seconds is None or self.name:
             return
+        counts, now = self.counts, self.seconds()
         counts[name if name in counts or len(counts) < NAMES_MAX else "others"] += 1
         if now < self._log_from or took < LOGGED_S:
             self._unlogged += 1
@@ -82,7 +82,8 @@ def timed(function: Callable[P, None]) -> Callable[P, None]:
         try:
             return function(*arguments, **named)
         finally:
-            watch.end_turn(began, seconds())
+            name, watch.name = watch.name, ""
+            watch.note(name, seconds() - began)
 
     return timed_call
 

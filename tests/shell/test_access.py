@@ -8,7 +8,6 @@ from pkgutil import walk_packages
 from typing import Any
 
 import pytest
-from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 
 import dynamo.api
@@ -243,9 +242,7 @@ class Node:
 
     def connect(self, server: Site) -> Client:
         """Return a new connection to a server."""
-        client = Client(server)
-        client.wire.peerAddr = IPv4Address("TCP", self._address, 50000)
-        return client
+        return Client(server, self._address)
 
     def _random_bytes(self, count: int) -> bytes:
         self.random += 1
@@ -470,8 +467,7 @@ def test_a_client_learns_who_it_is_and_what_it_may_do() -> None:
         body_limit=1000,
         check_access=node.gate.check,
     )
-    client = Client(limited)
-    client.wire.peerAddr = IPv4Address("TCP", "127.0.0.1", 50000)
+    client = Client(limited, "127.0.0.1")
     nothing_more: dict[str, Any] = {"s3": None, "cluster": None, "nodes": []}
     assert ask() == {"access": "keys", "client": "nobody", "key": None, **nothing_more}
     assert ask(Authorization="Bearer the admin's token")["client"] == "admin"

@@ -9,8 +9,11 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo import long_turns
+from dynamo.api.server.request import Request
 from dynamo.api.server.shared_page import REST, SLICE_S, SharedPage
+from dynamo.api.server.site import ApiRoutes, site
 from dynamo.long_turns import LIMIT_S, LOG_EVERY_S, TurnWatch, timed
+from tests.support.http import Client
 
 
 class Timed:
@@ -64,6 +67,19 @@ def test_a_turn_counts_once_however_it_ends(monkeypatch: pytest.MonkeyPatch) -> 
         process.work_twice_and_fail()
     process.work(0.05)
     assert process.watch.counts == {"Timed.work_twice_and_fail": 1, "Timed.work": 1}
+
+
+def test_a_long_request_is_counted_by_its_route(monkeypatch: pytest.MonkeyPatch) -> None:
+    process, clock, app = Timed(monkeypatch), Clock(), ApiRoutes()
+
+    @app.route("/sleep/<int:ms>")
+    def sleep(request: Request, ms: int) -> str:
+        clock.advance(ms / 1000)
+        return "awake"
+
+    client = Client(site(app, reactor=clock, wall_clock=clock.seconds, body_limit=0))
+    assert [client.ask("GET", f"/sleep/{ms}").body for ms in (1, 50)] == [b"awake"] * 2
+    assert process.watch.counts == {"/sleep/<int:ms>": 1}
 
 
 class Book:

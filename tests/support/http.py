@@ -9,6 +9,7 @@ from typing import Any
 
 import attrs
 import pytest
+from twisted.internet.address import IPv4Address
 from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.task import Clock
@@ -81,8 +82,10 @@ class Response:
 class Client:
     """A connection to a site."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, address: str = "") -> None:
         self.wire = Wire()
+        if address:
+            self.wire.peerAddr = IPv4Address("TCP", address, 50000)
         self.channel: Channel = site.buildProtocol(None)
         self.channel.makeConnection(self.wire)
         self._methods: list[str] = []

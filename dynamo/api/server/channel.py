@@ -31,6 +31,7 @@ from twisted.internet.interfaces import IHalfCloseableProtocol, ITCPTransport
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from dynamo import long_turns
 from dynamo.api.server import request_head as heads
 from dynamo.api.server.body_framing import Deadline, Framing
 from dynamo.api.server.connections import STALLED_S
@@ -40,7 +41,6 @@ from dynamo.api.server.request_body import UNREAD_MAX, BufferedBody, StreamingBo
 from dynamo.api.server.request_head import RequestHead
 from dynamo.api.server.response_channel import FRESH_S, TRANSFER_BYTES, ResponseChannel
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
-from dynamo.long_turns import timed
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -108,6 +108,7 @@ class Channel(ResponseChannel):
         self._waiting_since = self._progressed_at = 0.0
         """Times when this node began to wait for the client, and when the client made progress."""
         self._request: Request | None = None
+        self._last_route = ""
         self._collected: list[bytes] | None = None
         """The pieces of a small body until it is complete, None if the body is streamed."""
         self._framing: Framing | None = None
@@ -130,7 +131,6 @@ class Channel(ResponseChannel):
         self._deadline.expire_in(self.site.idle)
         self.guest = not self.site.connections.add(self)
 
-    @timed
     def dataReceived(self, data: bytes) -> None:
         began, state = self.site.reactor.seconds(), self._state
         if state is HEAD and self._partial is not None:
@@ -146,8 +146,12 @@ class Channel(ResponseChannel):
             self._body_data(data)
         elif state is DRAIN:
             self._drain(data)
-        if self.site.reactor.seconds() - began > COSTLY_S and not self.site.for_peers:
-            self._let_others_go_first()
+        took = self.site.reactor.seconds() - began
+        if took > COSTLY_S:
+            route = self._last_route if self._request is None else self._request.route
+            long_turns.watch.note(route or "Channel.dataReceived", took)
+            if not self.site.for_peers:
+                self._let_others_go_first()
 
     def readConnectionLost(self) -> None:
         """Handle the end of the client's data. The client may still read the response."""
@@ -204,7 +208,7 @@ class Channel(ResponseChannel):
             self.is_reported = False
         else:
             report_request(request, self._audit)
-        self._request = None
+        self._request, self._last_route = None, request.route
         if self.counted:
             self._body_bytes = 0
             self._count()

@@ -20,8 +20,8 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
+from twisted.web.http import Request as WebRequest
 from twisted.web.http_headers import Headers
-from twisted.web.server import Request as WebRequest
 
 from dynamo.api.server.access import EVERYTHING, RequestAccess
 from dynamo.api.server.errors import Answer
@@ -82,14 +82,13 @@ class Request(WebRequest):
     response times of such requests decide how much background work may run."""
 
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
-        super().__init__(channel, parsePOSTFormSubmission=False)
+        super().__init__(channel, parsePOSTFormSubmission=False)  # type: ignore[arg-type]
         del self.requestHeaders  # The property below takes its place.
         self.site = channel.site
         self.head = head
         self.method = head.method
         self.path = head.path
         self.uri = head.path + b"?" + head.query if head.query else head.path
-        self.prepath, self.postpath = [], []
         self.clientproto = b"HTTP/1.0" if head.http10 else b"HTTP/1.1"
         self.started = self.begun = channel.site.reactor.seconds()
 

@@ -103,6 +103,7 @@ class ResponseChannel(Protocol):
             tcp.bufferSize = self.read_bytes
             if sys.platform == "linux":
                 tcp.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        self._peer: IAddress = transport.getPeer()
         self._host: IAddress = transport.getHost()
         self._is_secure: bool = ISSLTransport.providedBy(transport)
         if self._tcp is transport:
@@ -112,9 +113,7 @@ class ResponseChannel(Protocol):
 
     def getPeer(self) -> IAddress:
         """Return the address of the client."""
-        transport: Any = self.transport
-        peer: IAddress = transport.getPeer()
-        return peer
+        return self._peer
 
     def getHost(self) -> IAddress:
         """Return the address to which the client has connected."""

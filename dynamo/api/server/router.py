@@ -22,7 +22,6 @@ from dynamo.api.server.request_head import SAFE_METHODS
 from dynamo.api.server.routes import ApiRoutes, Rest
 from dynamo.coordinator.requests import require_client
 from dynamo.errors import Overloaded
-from dynamo.long_turns import running
 
 AccessCheck = Callable[[Request, str, Mapping[str, str]], Awaitable[None] | None]
 """Raises `AccessDenied` unless the client of a request may use this route with these variables.
@@ -78,10 +77,11 @@ class Router:
             site.guard(request.head)
             app, endpoint, arguments = self._match(request)
             checked = self._admit(request, arguments)
+            execute: Callable[..., Any] = app.execute_endpoint
             if checked is None:
-                result = app.execute_endpoint(endpoint, request, **arguments)
+                result = execute(endpoint, request, **arguments)
             else:
-                run = partial(app.execute_endpoint, endpoint, request, **arguments)
+                run = partial(execute, endpoint, request, **arguments)
                 result = Deferred.fromCoroutine(_run_after(checked, run))
         except Exception:
             result = Failure()
@@ -99,7 +99,6 @@ class Router:
             raise NotFound
         rule, arguments = self._routes.match(path, method, return_rule=True)
         request.route = rule.rule
-        running(rule.rule)
         index, endpoint = rule.endpoint
         return self._apps[index], endpoint, arguments
 
