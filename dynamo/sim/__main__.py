@@ -41,12 +41,13 @@ def main(arguments: Sequence[str]) -> int:
     if given.seeds is not None and (given.seed is not None or given.plan is not None):
         parser.error("--seeds runs many, so it cannot be used with --seed, --shrink or --plan")
     if given.seeds is not None:
-        return _sweep(range(given.start, given.start + given.seeds), given.jobs)
+        return _sweep(range(given.start, given.start + given.seeds), given.jobs, given.retries)
     silence()
-    plan = _plan(parser, given.plan) if given.plan is not None else running.plan(given.seed)
+    draw = running.plan_with_retries if given.retries else running.plan
+    plan = _plan(parser, given.plan) if given.plan is not None else draw(given.seed)
     if given.shrink:
         return _shrink(plan, given.out or f"seed-{plan.seed}.json", given.runs)
-    return _story(plan, traced=given.trace)
+    return _story(plan, traced=given.trace, retries=given.retries)
 
 
 def _arguments() -> _Parser:
@@ -57,6 +58,7 @@ def _arguments() -> _Parser:
         "--jobs", type=_positive, default=os.cpu_count() or 1, help="processes: %(default)s"
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run one seed")
+    parser.add_argument("--retries", action="store_true", help="draw runs that are full of retries")
     parser.add_argument("--trace", action="store_true", help="print its events in simulated time")
     parser.add_argument("--plan", metavar="FILE", help="run a plan that --shrink has saved")
     parser.add_argument(
@@ -85,12 +87,13 @@ def _plan(parser: _Parser, path: str) -> Plan:
         parser.error(f"{path} is not a plan: {error}")
 
 
-def _sweep(seeds: Sequence[int], jobs: int) -> int:
-    report, began = Report(), time.perf_counter()
+def _sweep(seeds: Sequence[int], jobs: int, retries: bool) -> int:
+    report, began = Report(retries=retries), time.perf_counter()
+    work = running.run_seed_with_retries if retries else running.run_seed
     bar = SeedProgress(len(seeds))
     interrupted = False
     try:
-        for outcome in over_seeds(seeds, min(jobs, len(seeds)), running.run_seed, silence):
+        for outcome in over_seeds(seeds, min(jobs, len(seeds)), work, silence):
             report.add(outcome)
             failed = isinstance(outcome, Crash) or bool(outcome.tally.violations)
             bar.step(outcome.seed, failed=failed)
@@ -105,16 +108,16 @@ def _sweep(seeds: Sequence[int], jobs: int) -> int:
     return 1 if report.failed or report.untested else 0
 
 
-def _story(plan: Plan, *, traced: bool) -> int:
+def _story(plan: Plan, *, traced: bool, retries: bool) -> int:
     write: Callable[[str], object] | None = print if traced else None
     outcome = running.run(plan, traced=traced, write=write)
     if traced:
         if outcome.tally.violations:
-            for line in failure(outcome.seed, tuple(outcome.tally.violations)):
+            for line in failure(outcome.seed, tuple(outcome.tally.violations), retries=retries):
                 print(line)
         print(f"trace sha256:{outcome.digest}")
     else:
-        for line in summary(outcome):
+        for line in summary(outcome, retries=retries):
             print(line)
     return 1 if outcome.tally.violations else 0
 

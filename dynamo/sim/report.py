@@ -23,13 +23,14 @@ ENOUGH_SEEDS = 100
 SHOWN_MAX = 5
 """Violations that are printed for one seed."""
 
-REPLAY = "python -m dynamo.sim --seed {seed} --trace"
+REPLAY = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
 class Report:
-    """The sum of the outcomes of many seeds."""
+    """The sum of the outcomes of many seeds. `retries` is True for runs that are full of them."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, retries: bool = False) -> None:
+        self._retries = retries
         self.seeds = 0
         self.exercised: Counter[str] = Counter()
         """Number of successful checks, by invariant."""
@@ -73,7 +74,7 @@ class Report:
     @property
     def untested(self) -> bool:
         """True if something was never tested, although there were enough seeds."""
-        return self.seeds >= ENOUGH_SEEDS and bool(self.never())
+        return self.seeds >= ENOUGH_SEEDS and not self._retries and bool(self.never())
 
     def never(self) -> list[str]:
         """Return the invariants and kinds of fault that were never tested."""
@@ -101,26 +102,34 @@ class Report:
             f"{real_seconds:.1f} s real, {self._cpu:.1f} s CPU"
         )
         for seed, violations in sorted(self.failing.items()):
-            yield from failure(seed, violations)
+            yield from failure(seed, violations, retries=self._retries)
         for seed, text in sorted(self.crashes.items()):
             yield f"seed {seed} could not be run: {text.strip()}"
-            yield f"  {REPLAY.format(seed=seed)}"
-        if self.seeds >= ENOUGH_SEEDS:
+            yield _replay(seed, self._retries)
+        if self.untested:
             for what in self.never():
                 yield f"never tested: {what}"
 
 
-def failure(seed: int, violations: tuple[Violation, ...]) -> Iterable[str]:
+def failure(
+    seed: int, violations: tuple[Violation, ...], *, retries: bool = False
+) -> Iterable[str]:
     """Yield the violations of one seed, and the command that repeats it."""
     yield f"seed {seed} violates {', '.join(dict.fromkeys(v.invariant for v in violations))}"
     for violation in violations[:SHOWN_MAX]:
-        yield f"  {violation.invariant} at {violation.at:.3f} s: {violation.text}"
+        about = INVARIANTS.get(violation.invariant)
+        promise = f" ({about.promise})" if about else ""
+        yield f"  {violation.invariant}{promise} at {violation.at:.3f} s: {violation.text}"
     if len(violations) > SHOWN_MAX:
         yield f"  and {len(violations) - SHOWN_MAX} more"
-    yield f"  {REPLAY.format(seed=seed)}"
+    yield _replay(seed, retries)
 
 
-def summary(outcome: Outcome) -> Iterable[str]:
+def _replay(seed: int, retries: bool) -> str:
+    return "  " + REPLAY.format(seed=seed, options=" --retries" if retries else "")
+
+
+def summary(outcome: Outcome, *, retries: bool = False) -> Iterable[str]:
     """Yield the report on a single run."""
     yield (
         f"seed {outcome.seed}: {outcome.size} nodes, {outcome.seconds:.1f} virtual seconds, "
@@ -134,7 +143,7 @@ def summary(outcome: Outcome) -> Iterable[str]:
     for name in dict.fromkeys((*_invariants(), *violated)):
         yield f"{name} exercised={outcome.tally.exercised[name]} violated={violated[name]}"
     if violated:
-        yield from failure(outcome.seed, tuple(outcome.tally.violations))
+        yield from failure(outcome.seed, tuple(outcome.tally.violations), retries=retries)
 
 
 def _invariants() -> tuple[str, ...]:

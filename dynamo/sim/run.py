@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.node_metrics import why_not_ready
-from dynamo.sim.clients import feed_readers, workload
+from dynamo.sim.clients import feed_readers, retries, workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations
 from dynamo.sim.clients.races import Races
@@ -30,7 +30,7 @@ from dynamo.sim.oracle import Oracle
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 from dynamo.sim.world.tally import Tally
-from dynamo.sim.world.world import World
+from dynamo.sim.world.world import S3_PORT, World
 
 READY_S = 60.0
 """Longest time in seconds until a new cluster is ready."""
@@ -109,8 +109,16 @@ class _RunStage:
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Return the plan of a seed. If `size` or `seconds` is 0, the seed decides it too."""
-    drawn = _plan_for_processes(seed, size, seconds)
-    rng = Random(f"{seed}:readers")
+    return _with_readers(_plan_for_processes(seed, size, seconds))
+
+
+def plan_with_retries(seed: int) -> Plan:
+    """Return another plan of a seed, which is full of retries (`dynamo.sim.clients.retries`)."""
+    return _with_readers(retries.draw(seed, links=hints_alone(seed)))
+
+
+def _with_readers(drawn: Plan) -> Plan:
+    rng = Random(f"{drawn.seed}:readers")
     if rng.random() >= READERS_SHARE:
         return drawn
     return attrs.evolve(drawn, readers=feed_readers.draw(rng, drawn.operations, drawn.seconds))
@@ -303,12 +311,13 @@ def run(
     # earlier runs in this process, so garbage is only collected before and after a run.
     gc.collect()
     gc.disable()
+    uses_s3 = any(operation.kind == "delete_version" for operation in plan.operations)
     try:
         world = World(
             plan.seed,
             plan.size,
             founders=plan.founders,
-            settings=settings(plan.seed),
+            settings=settings(plan.seed) | ({"listen": {"s3": S3_PORT}} if uses_s3 else {}),
             traced=traced,
             write=write,
             processes=plan.processes,
@@ -327,6 +336,11 @@ def run(
 def run_seed(seed: int) -> Outcome:
     """Run a seed and return the outcome."""
     return run(plan(seed))
+
+
+def run_seed_with_retries(seed: int) -> Outcome:
+    """Run the plan of a seed that is full of retries, and return the outcome."""
+    return run(plan_with_retries(seed))
 
 
 class _Run:

@@ -24,7 +24,10 @@ CONDITIONAL_WRITES = 3
 HOSTS_AND_FEEDS = 4
 """A host may run several members, and members keep feeds of changes. This is release 0.3.0."""
 
-SPEAKS = (FORWARDED_WRITES, HOSTS_AND_FEEDS)
+TWIN_TRIES = 5
+"""A replaced try of a write takes only its twins with it. This is release 0.4.0."""
+
+SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 
 _PUBLISHED = re.compile(rb"v(\d{1,9});")

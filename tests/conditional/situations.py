@@ -412,24 +412,9 @@ def version_reaches_one_owner_and_is_replaced(stage):
     stage.read("z")
 
 
-@situation("c", "c", a=200, b=200, c=200, versionings=("Enabled",))
-def retry_of_a_plain_write_overlaps_its_first_try(stage):
-    stage.create("y", "a")
-    stage.reach("x", Merge="")
-    stage.put("x", "b", may_repeat=True)
-    stage.reach("y", Merge="", Prepare="")
-    stage.repeat("y", "b")
-    stage.reach("x")
-    stage.replace("z", "b", "c")
-    stage.reach("y", Scan="")  # So it cannot compare the tries.
-    stage.read("z")
-    stage.reach("y")
-    stage.repeat("y", "b")
-    stage.read("z")
-
-
-@situation("c", a=200, b=200, c=200, versionings=("Enabled",))
+@situation("b", a=200, b=200, c=200)
 def first_try_from_a_clock_that_is_ahead_arrives_last(stage):
+    """A try of a plain write that got no answer may take effect at any later time."""
     stage.create("y", "a")
     ahead = stage.node("x").hybrid
     ahead.tick(stage.cluster.wall_ms() + 2000)

@@ -171,6 +171,9 @@ class Stage:
         name, more, is_first = request.name, {}, request.name not in self._requests
         if is_first:
             self._requests[name] = attrs.evolve(request, begun=self.cluster.schedule.now)
+        elif request.needs is None:  # Each try of a plain write is a request of its own.
+            earlier = attrs.evolve(self._calls[name], ended=inf, answer="unknown")
+            self._calls[f"{name}, try {len(self._calls)}"] = earlier
         if request.needs is not None:
             etag = f'"{etag_of(request.needs.encode())}"'
             more["condition"] = write_condition(*((etag, None) if request.needs else (None, "*")))

@@ -28,6 +28,11 @@ def keyed(number: int) -> bytes:
     return b"w%015d" % number
 
 
+def remembered(record: Record) -> dict[bytes, int]:
+    """Return the replaced writes without the marks."""
+    return {write: stamp for write, stamp in record.replaced.items() if len(write) == len(keyed(0))}
+
+
 @dataclass
 class History:
     """The writes that a replica knows, as the oracle sees them."""
@@ -457,7 +462,7 @@ def test_a_replaced_write_is_remembered(latest: bool) -> None:
     first = make_draft(write=keyed(1), size=0, etag="")
     old = EMPTY.put(first, actor="a", stamp=5, latest=latest)
     new = old.put(draft(2), actor="a", stamp=6, latest=latest)
-    assert new.replaced == {keyed(1): 5}
+    assert remembered(new) == {keyed(1): 5}
     assert new.put(first, actor="a", stamp=7, latest=latest) is new
     assert old.merge(new, latest=latest) == new
     assert EMPTY.merge(new.strip(), latest=latest).replaced == new.replaced
@@ -476,9 +481,10 @@ def test_only_recent_writes_are_remembered() -> None:
     for number in range(REPLACED_MAX + 5):
         made = make_draft(write=keyed(number), size=0, etag="")
         record = record.put(made, actor="a", stamp=number + 1)
-    assert len(record.replaced) == REPLACED_MAX
+    assert len(remembered(record)) == REPLACED_MAX
+    assert len(record.replaced) == 2 * REPLACED_MAX
     assert keyed(REPLACED_MAX + 3) in record.replaced
     late = ((RETRIED_MS + 1) << LOGICAL_BITS) + 50
     record = record.put(make_draft(write=keyed(99), size=0, etag=""), actor="a", stamp=late)
     record = record.put(draft(100), actor="a", stamp=late + 1)
-    assert record.replaced == {keyed(99): late}
+    assert remembered(record) == {keyed(99): late}

@@ -63,7 +63,7 @@ def test_concurrent_writes_get_dots_of_different_actors() -> None:
 def test_a_write_without_context_may_claim_open_dots() -> None:
     book = Reservations()
     take(book, b"1")
-    assert book.claims(PLACE, b"").dots == {f"{ACTOR_EPOCH}~2": 1}
+    assert book.claims(PLACE, b"") == {f"{ACTOR_EPOCH}~2": 1}
     assert take(book, b"2") == (f"{ACTOR_EPOCH}~2", 2)
 
 
@@ -72,7 +72,7 @@ def test_a_dot_is_closed_when_its_version_arrives() -> None:
     dot = take(book, b"1", seen={})
     held = publish(EMPTY, b"1", dot, {})
     book.close_known(PLACE, held)
-    assert (len(book), book.claims(PLACE, b"").dots) == (0, {})
+    assert (len(book), book.claims(PLACE, b"")) == (0, {})
     assert take(book, b"2", held, held.context) == (f"{ACTOR_EPOCH}~2", 2)
 
 
@@ -106,7 +106,7 @@ def test_a_new_actor_epoch_forgets_the_dots_of_the_last_one() -> None:
     take(book, b"1")
     book.reserve(PLACE, b"2", EMPTY, None, actor_epoch="n1~1~2")
     book.forget(but="n1~1~2")
-    assert book.claims(PLACE, b"").dots == {"n1~1~2~2": 1}
+    assert book.claims(PLACE, b"") == {"n1~1~2~2": 1}
 
 
 @pytest.mark.slow
@@ -129,7 +129,7 @@ def test_a_write_replaces_only_versions_that_it_has_seen(steps: list[tuple[str, 
             context = held.context
         elif step in "sb" and len(waiting) < SLOTS_MAX - 1:
             seen = None if step == "b" else context
-            claimed = dict(book.claims(PLACE, write).dots)
+            claimed = dict(book.claims(PLACE, write))
             dot = take(book, write, held, seen)
             assert dot not in dots
             dots.add(dot)
@@ -157,8 +157,8 @@ def test_each_try_of_a_repeated_write_gets_a_dot_of_its_own() -> None:
     book = Reservations()
     assert take(book, retried(1)) == (f"{ACTOR_EPOCH}~2", 1)
     assert take(book, retried(1)) == (f"{ACTOR_EPOCH}~3", 1)
-    assert book.claims(PLACE, retried(1)) == ({}, (), 0)
-    assert book.claims(PLACE, b"other").writes == (retried(1), retried(1))
+    assert book.claims(PLACE, retried(1)) == {}
+    assert book.claims(PLACE, b"other") == {f"{ACTOR_EPOCH}~2": 1, f"{ACTOR_EPOCH}~3": 1}
 
 
 def test_the_dot_of_a_repeated_write_stays_open_until_its_own_version_arrives() -> None:
@@ -204,10 +204,8 @@ def test_no_try_of_a_write_deletes_another_one(steps: list[Step]) -> None:
                 continue
             before.setdefault(write, set()).update(seen_by)
             claims = book.claims(PLACE, write)
-            covered = join_contexts(claims.dots, held.context) if seen is None else seen
+            covered = join_contexts(claims, held.context) if seen is None else seen
             rest = held.without(covered)
-            if seen is None:
-                rest = rest.with_replaced(claims.writes, number)
             dot = ("n1", 0) if step == "own" else take(book, write, held, seen)
             record = rest.put(
                 draft(write), actor=dot[0], counter=dot[1], stamp=number, context=covered

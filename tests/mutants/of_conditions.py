@@ -46,28 +46,6 @@ MUTANTS = (
         versioning="Enabled",
     ),
     _without(
-        "plain-retry-without-a-round",
-        "With versioning, the retry of a plain write hides what has followed its first try.",
-        "retry_of_a_plain_write_overlaps_its_first_try",
-        Edit(
-            "dynamo.coordinator.versioning.version_writer:VersionWriter._may_meet_conditions",
-            "order.terms.is_exact",
-            "False",
-        ),
-        versioning="Enabled",
-    ),
-    _without(
-        "newest-try-stays",
-        "With versioning, a late first try hides what has followed its retry.",
-        "first_try_from_a_clock_that_is_ahead_arrives_last",
-        Edit(
-            "dynamo.coordinator.versioning.file_versions:_TriesScan.rank",
-            "made[0] not in self.bases",
-            "True",
-        ),
-        versioning="Enabled",
-    ),
-    _without(
         "place-without-etag",
         "A conditional version passes all plain writes with the stamp of its base.",
         "two_plain_writes_have_one_stamp",

@@ -24,7 +24,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.core.versions.reservations:Reservations.reserve",
-                "self._open.setdefault(place, []).append(Open(actor, counter, write, now))",
+                "self._open.setdefault(place, []).append(Open(actor, counter, write))",
                 "self._open.setdefault(place, [])",
             ),
         ),
@@ -86,7 +86,7 @@ MUTANTS = (
     ),
     Mutant(
         "late-try-deletes-the-stored-one",
-        "A repeated request claims the dot of its first try. When that arrives, the file is lost.",
+        "A repeated request claims the dot of its first try, so a node of 0.3.0 drops both.",
         ("I1", "I9"),
         (
             Edit(

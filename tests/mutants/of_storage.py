@@ -43,9 +43,8 @@ MUTANTS = (
         (
             Edit(
                 f"{COPIES}.merge_all",
-                "outcomes.append(self._merge(one, txn, effects))",
-                "outcomes.append("
-                "self._merge(one, txn, effects) if one is not many[-1] else one[2])",
+                "self._merge(one, txn, effects, is_pulled)",
+                "self._merge(one, txn, effects, is_pulled) if one is not many[-1] else one[2]",
             ),
         ),
     ),

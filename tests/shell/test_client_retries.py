@@ -1,4 +1,4 @@
-"""A client can repeat a request until it gets an answer. The request takes effect only once."""
+"""A client can repeat a request until it gets an answer. A try finds the earlier ones."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dynamo.coordinator.requests import Attempt, RequestOptions
 from dynamo.coordinator.writes import RENEWAL_S
 from dynamo.core.versions.record import REPLACED_MAX, RETRIED_MS
 from dynamo.core.versions.reservations import SLOTS_MAX
-from dynamo.errors import NotReady, Overloaded, Replaced, StorageFull
+from dynamo.errors import Overloaded, Replaced, StorageFull
 from dynamo.wire.peer_messages import Reserve
 from tests.support.cluster import TestCluster, body_of
 
@@ -236,69 +236,35 @@ def test_a_node_that_missed_the_first_try_completes_it(conflicts: str) -> None:
 
 
 @MODES
-@pytest.mark.parametrize("at", [0, 3], ids=["owner", "fallback"])
-@pytest.mark.parametrize("overtaken", [False, True])
-def test_a_try_that_waited_for_silent_owners_spares_a_newer_write(
-    overtaken: bool, at: int, conflicts: str
-) -> None:
-    """Its client has meanwhile got an answer from another node, which this one cannot know."""
-    cluster = TestCluster(4, conflicts=conflicts)
-    name = cluster.ranking("k")[at]
-    cluster.told(name, cluster.ranking("k")[1], "dead")
-    for link in cluster.around(name):
-        link.hang = True
-    late = cluster.begin(cluster.put_later(name, "k", b"old", attempt=FIRST, options={"w": 1}))
-    cluster.pass_time(0.1)
-    if overtaken:
-        cluster.put(name, "k", b"new", context={}, options={"w": 1})
-        with pytest.raises(NotReady, match="written again"):
-            cluster.wait(late)
-    else:
-        cluster.wait(late)
-    cluster.pass_time(15)
-    cluster.heal()
-    assert live(cluster) == [[b"new" if overtaken else b"old"]] * 3
-
-
-@MODES
 @pytest.mark.parametrize("is_first", [False, True], ids=["any try", "first try"])
 @pytest.mark.parametrize("is_stored", [False, True], ids=["on its way", "stored"])
-@pytest.mark.parametrize("change", ["put", "delete"])
-def test_a_late_try_spares_a_newer_write_although_the_owner_answers(
-    change: str, is_stored: bool, is_first: bool, conflicts: str
+@pytest.mark.parametrize("keys", [(FIRST, None), (FIRST, SECOND)], ids=["one key", "two keys"])
+def test_a_late_try_and_a_newer_write_leave_a_file(
+    keys: tuple[Attempt, Attempt | None], is_stored: bool, is_first: bool, conflicts: str
 ) -> None:
-    """The owner does not know of a retry that only a fallback has stored."""
+    """Both are under way at the same time, so either may replace the other."""
     cluster = TestCluster(4, n=1, conflicts=conflicts)
     owner, slow, other, _ = cluster.ranking("k")
     cluster.put(owner, "k", b"oldest")
     cluster.link(slow, owner).delay = 0.7
-    coordinator, attempt = cluster.nodes[slow].coordinator, Attempt(FIRST.write, first=is_first)
-    late = cluster.begin(
-        cluster.put_later(slow, "k", b"old", attempt=attempt)
-        if change == "put"
-        else coordinator.delete("b", "k", options=RequestOptions(), attempt=attempt)
-    )
-    late.addErrback(lambda failure: failure.trap(NotReady, Replaced))
+    attempt = Attempt(keys[0].write, first=is_first)
+    late = cluster.begin(cluster.put_later(slow, "k", b"old", attempt=attempt))
     cluster.pass_time(0.1)
     cluster.link(other, owner).delay = 0.01
-    newer = cluster.begin(cluster.put_later(other, "k", b"new"))
+    newer = cluster.begin(cluster.put_later(other, "k", b"new", attempt=keys[1]))
     cluster.until(lambda: len(cluster.nodes[owner].coordinator.writer.reserver.reservations), "dot")
     if not is_stored:
         cluster.link(other, owner).delay = 3.0
     cluster.pass_time(20)
-    assert late.called
+    cluster.wait(late)
     cluster.wait(newer)
     cluster.heal()
     cluster.hand_off()
-    assert b"new" in cluster.bodies(owner, "k")
+    assert cluster.bodies(owner, "k") in ([b"old"], [b"new"])
 
 
 @MODES
-@pytest.mark.parametrize("newer", [REPLACED_MAX, REPLACED_MAX + 8])
-def test_a_try_that_the_record_may_have_forgotten_changes_nothing(
-    newer: int, conflicts: str
-) -> None:
-    """A record remembers a limited number of replaced writes."""
+def test_a_late_try_that_the_record_still_remembers_changes_nothing(conflicts: str) -> None:
     cluster = TestCluster(4, n=1, conflicts=conflicts)
     owner, slow, other, _ = cluster.ranking("k")
     cluster.link(slow, owner).delay = 3.0
@@ -308,12 +274,11 @@ def test_a_try_that_the_record_may_have_forgotten_changes_nothing(
     cluster.pass_time(0.5)
     cluster.link(slow, owner).delay = 0.001
     cluster.put(other, "k", b"old", attempt=FIRST)
-    for i in range(newer):
+    for i in range(REPLACED_MAX):
         cluster.put(other, "k", b"%d" % i, attempt=Attempt(b"%16d" % i))
-    late.addErrback(lambda failure: failure.trap(Replaced, NotReady))
-    cluster.pass_time(20)
-    assert late.called
-    assert cluster.bodies(other, "k") == [b"%d" % (newer - 1)]
+    with pytest.raises(Replaced):
+        cluster.wait(late)
+    assert cluster.bodies(other, "k") == [b"%d" % (REPLACED_MAX - 1)]
 
 
 @MODES

@@ -179,13 +179,12 @@ def test_a_repeated_write_does_not_bring_back_a_version_that_was_deleted(how: st
     assert bucket.page().versions == ()
 
 
-def test_tries_that_do_not_know_of_each_other_leave_one_version() -> None:
+def test_tries_that_do_not_know_of_each_other_keep_the_versions_that_they_named() -> None:
     """They run at the same moment, or a node falls asleep in the middle of one."""
     bucket = VersionedBucket()
     tries = [begin_try(bucket, at) for at in ("n1", "n3")]
-    for done in tries:
-        bucket.cluster.wait(done)
-    assert len(bucket.page().versions) == 1
+    named = {bucket.cluster.wait(done).version_id for done in tries}
+    assert {version.id for version in bucket.page().versions} == named
     assert bucket.content("k") == b"x"
 
 
@@ -204,7 +203,7 @@ def test_notes_are_stored_whichever_node_takes_them(size: int, at: str) -> None:
 
 @pytest.mark.parametrize("seconds", [0, 1200])
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_disk_that_stood_still_leaves_one_version_of_a_repeated_write(
+def test_a_disk_that_stood_still_does_not_change_the_version_of_a_retry(
     is_deleted: bool, seconds: int
 ) -> None:
     """The client left the first try while its commit was under way, and knows the second one. It
@@ -224,8 +223,9 @@ def test_a_disk_that_stood_still_leaves_one_version_of_a_repeated_write(
     while drive.waiting:
         drive.waiting.popleft()()
     cluster.pass_time(30)
-    left_over = [] if is_deleted else [done.version_id]
-    assert [version.id for version in bucket.page().versions] == left_over
+    ids = [version.id for version in bucket.page().versions]
+    assert (done.version_id in ids) != is_deleted
+    assert len(set(ids) - {done.version_id}) <= 1
 
 
 def test_large_files_and_long_names_have_versions_too() -> None:

@@ -10,7 +10,7 @@ from dynamo.cluster.layout.host_processes import GATHER_S
 from dynamo.core.ring.hosts import host_of, member_name
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.storage.state.store_format import BARRIER, USUAL, format_of
-from dynamo.wire.protocol import CONDITIONAL_WRITES, FORWARDED_WRITES, HOSTS_AND_FEEDS
+from dynamo.wire.protocol import CONDITIONAL_WRITES, FORWARDED_WRITES, HOSTS_AND_FEEDS, SPEAKS
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 from tests.support.rings import ask, changes, settle, watched
@@ -182,7 +182,7 @@ def test_an_earlier_release_is_refused_only_while_a_host_has_several_members() -
     n2 = cluster.nodes["n2"]
     assert not older.view.joined
     assert n2.view.protocol.is_refused("n3")
-    assert n2.describe().speaks == (HOSTS_AND_FEEDS, HOSTS_AND_FEEDS)
+    assert n2.describe().speaks == (HOSTS_AND_FEEDS, SPEAKS[1])
     assert n2.engine.view().get("meta", BARRIER) is not None
     assert format_of(n2.engine.view()) == USUAL
 

@@ -75,7 +75,9 @@ def test_a_write_whose_client_gave_up_may_take_effect_while_it_can_arrive() -> N
     assert names(causality.owed([blind, soon, later])) == []
     blind.farewell.at = 1.2
     assert names(causality.owed([blind, soon, later])) == ["d"]
-    blind.outcome = "acked"
+    blind.outcome = "acked"  # The answer to a retry does not end the first try.
+    assert names(causality.owed([blind, soon, later])) == ["d"]
+    blind.farewell = None
     assert names(causality.owed([blind, soon, later])) == ["c", "d"]
 
 
@@ -133,9 +135,9 @@ def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
 
 def test_a_write_is_surely_the_last_only_beyond_the_error_of_the_clocks() -> None:
     a, b = write("a", 0, 1), write("b", 1.5, 2)
-    assert causality.surely_last([a, b], 0.1) is b
-    assert causality.surely_last([a, b], 0.6) is None
+    assert causality.may_be_last([a, b], 0.1) == [b]
+    assert causality.may_be_last([a, b], 0.6) == [a, b]
     b.outcome = "unknown"
-    assert causality.surely_last([a, b], 0.1) is None
+    assert causality.may_be_last([a, b], 0.1) == [a, b]
     a.outcome, b.outcome = "unknown", "acked"
-    assert causality.surely_last([a, b], 0.1) is None
+    assert causality.may_be_last([a, b], 0.1) == [a, b]

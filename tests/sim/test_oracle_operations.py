@@ -110,7 +110,7 @@ def test_a_version_beside_the_write_that_replaced_it_is_a_violation() -> None:
     ("shown", "begun", "more", "broken"),
     [
         ("w1", 2, {}, []),
-        ("", 2, {}, ["I9"]),
+        ("", 2, {}, ["I9", "I22"]),
         ("", 0.5, {}, []),
         ("", 2, {"r": 1}, []),
         ("", 2, {"quorum": "sloppy"}, []),
@@ -136,11 +136,11 @@ def test_a_strict_read_may_miss_a_write_if_a_disk_was_emptied() -> None:
     run.did("w1", 0, 1)
     run.live.spoiled["n2"] = 1.5
     run.read("", 2, 3)
-    assert run.broken() == ["I9"]
+    assert run.broken() == ["I9", "I22"]
     run.live.emptied["n2"] = 1.5
     run.read("", 2, 3)
-    assert run.broken() == ["I9"]
-    assert run.live.excused["disk lost"] == 1
+    assert run.broken() == ["I9", "I22"]
+    assert run.live.excused["disk lost"] == 2
 
 
 def test_a_strict_read_may_miss_a_write_with_a_smaller_w() -> None:

@@ -121,7 +121,7 @@ def test_a_file_that_was_created_again_after_a_delete_must_be_shown() -> None:
     run.did("d", 2, 3, seen=("w1",), deletes=True)
     run.did("w2", 4, 5)
     assert judge(run, "w2") == []
-    assert judge(run, "") == ["I1", "I4"]
+    assert judge(run, "") == ["I22", "I1", "I4"]
 
 
 def test_in_a_bucket_where_the_latest_wins_only_the_newest_version_is_shown() -> None:

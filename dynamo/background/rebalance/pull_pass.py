@@ -139,7 +139,7 @@ class PartitionPull(PartitionSync):
         if not found:
             return
         records = self.context.keeper.records
-        outcomes = await records.merge_all(found)
+        outcomes = await records.merge_all(found, is_pulled=True)
         short: list[Merging] = []
         for one, outcome in zip(found, outcomes, strict=True):
             if isinstance(outcome, MissingChunks):
@@ -168,7 +168,8 @@ class PartitionPull(PartitionSync):
                         result.raiseException()
                     self._count(result)
             bucket_id, key, record, latest = one
-            await self.context.keeper.records.merge(bucket_id, key, record, latest=latest)
+            records = self.context.keeper.records
+            await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
         except MissingChunks as error:
             self.failed += 1
             log.warn("{key} could not be copied: {why}", key=repr(one[1][:80]), why=error)

@@ -10,7 +10,7 @@ from dynamo.sim.clients.http_client import Ending, HttpClient, Response
 from dynamo.sim.world.history import History, Memory, Outcomes, Place, ReadRow
 from dynamo.sim.world.plan import Operation
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import API_PORT, World
+from dynamo.sim.world.world import API_PORT, S3_PORT, World
 
 PATIENCE_S = 12.0
 """Seconds for which a client waits for an answer. A node always answers a little earlier."""
@@ -36,9 +36,10 @@ class SimulatedClient:
         head: bool = False,
         seconds: float = PATIENCE_S,
         ending: Ending = "reset",
+        port: int = API_PORT,
     ) -> Deferred[Response]:
         """Send a request to a node (`HttpClient.ask`)."""
-        place = (self._world.hosts[node].machine.ip, API_PORT)
+        place = (self._world.hosts[node].machine.ip, port)
         return self._caller.ask(place, request, head=head, seconds=seconds, ending=ending)
 
     async def request(
@@ -73,8 +74,9 @@ class SimulatedClient:
             )
             ending = endings[operation.number % len(endings)]
         begun = self.now()
+        port = S3_PORT if operation.kind == "delete_version" else API_PORT
         answer = await self.ask(
-            operation.entry, request, head=head, seconds=patience, ending=ending
+            operation.entry, request, head=head, seconds=patience, ending=ending, port=port
         )
         if self.history.watcher is not None:
             self.history.watcher.ended(

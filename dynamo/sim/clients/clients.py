@@ -20,10 +20,10 @@ from dynamo.sim.clients import requests
 from dynamo.sim.clients.client import PATIENCE_S, SimulatedClient
 from dynamo.sim.clients.feed_readers import SimulatedReader
 from dynamo.sim.clients.http_client import Response
-from dynamo.sim.clients.operations import OPERATIONS, read_key
+from dynamo.sim.clients.operations import OPERATIONS, list_versions, read_key
 from dynamo.sim.clients.races import EXACT
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.world.history import History, Place, ReadRow
+from dynamo.sim.world.history import History, Place, ReadRow, VersionListing
 from dynamo.sim.world.plan import Operation, Plan
 from dynamo.sim.world.world import World
 
@@ -102,6 +102,14 @@ class Clients:
         """Read a key outside the plan, from the first client. Return the answer if it is no
         read."""
         return await self._clients[0].get(node, place, options, whole=True)
+
+    async def list_versions(self, node: str, place: Place) -> VersionListing | None:
+        """List the versions of a file outside the plan. Return None if that fails twice."""
+        operation = Operation(
+            number=0, at=0.0, client=0, kind="versions", entry=node, again=node,
+            bucket=place[0], key=place[1],
+        )  # fmt: skip
+        return await list_versions(self._clients[0], operation)
 
 
 class PlannedClient(SimulatedClient):

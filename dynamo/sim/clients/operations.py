@@ -6,6 +6,7 @@ from __future__ import annotations
 from base64 import b64encode
 from typing import Any
 
+import attrs
 import msgspec
 
 from dynamo.sim.clients import requests
@@ -20,6 +21,8 @@ from dynamo.sim.world.history import (
     Memory,
     Outcome,
     ReadRow,
+    Removal,
+    VersionListing,
     Write,
     body_of,
 )
@@ -204,7 +207,8 @@ async def _send_write(
         needs=needs,
     )
     client.history.begin(write)
-    answer = await client.request(operation, _write_request(client.history, operation, write))
+    write.request = _write_request(client.history, operation, write)
+    answer = await client.request(operation, write.request)
     write.again, write.farewell = answer.again, answer.farewell
     if answer.status == 200 and operation.kind == "put":
         told = msgspec.json.decode(answer.body)
@@ -217,6 +221,55 @@ async def _send_write(
     is_denied = needs is not None and answer.status in (404, 412)
     outcome = "refused" if is_denied else outcome_of(answer)
     client.history.end(write, client.now(), outcome, answer.status)
+
+
+async def _repeat(client: SimulatedClient, operation: Operation) -> None:
+    """Send an acknowledged write again, as if its answer had been lost (I24).
+
+    With the kind `repeat_late` its file may have forgotten it, and then it is a new try.
+    """
+    write = client.history.writes.get(f"w{operation.of}")
+    if write is None or write.outcome != "acked":
+        return
+    if operation.kind == "repeat_late":
+        write.repeats += 1
+    else:
+        write.is_recalled = True
+    answer = await client.request(operation, requests.second_try(write.request))
+    if write.tries > 1 or write.deletes or answer.status not in (200, 409):
+        return
+    if answer.status == 200 and (made := msgspec.json.decode(answer.body)["id"]) != write.version:
+        client.wrong("I24", f"{write.id} of {where(operation)} was {write.version}, then {made}")
+    elif client.history.watcher is not None:
+        client.history.watcher.held("I24")
+
+
+async def list_versions(client: SimulatedClient, operation: Operation) -> VersionListing | None:
+    """List the versions of a file. Return None if that fails."""
+    place, begun = (operation.bucket, operation.key), client.now()
+    answer = await client.request(operation, requests.get_versions(*place))
+    if answer.status not in (200, 404):
+        return None
+    etags, page = {}, msgspec.json.decode(answer.body)
+    for version in page["versions"] if answer.status == 200 else ():
+        etags[version["id"]] = version["etag"] or ""
+    assert not page.get("next"), "no run writes so many versions"
+    listing = VersionListing(place, begun, client.now(), etags)
+    client.history.version_listings.setdefault(place, []).append(listing)
+    return listing
+
+
+async def _delete_version(client: SimulatedClient, operation: Operation) -> None:
+    listing = await list_versions(client, attrs.evolve(operation, kind="versions"))
+    if listing is None or not listing.etags:
+        return
+    version_id, etag = list(listing.etags.items())[operation.number % len(listing.etags)]
+    removal = Removal(version_id, etag, client.now())
+    client.history.removals.setdefault(listing.place, []).append(removal)
+    headers = [(b"Idempotency-Key", b"r%d" % operation.number)] if operation.again else []
+    request = requests.delete_version(*listing.place, version_id, headers)
+    answer = await client.request(operation, request)
+    removal.ended, removal.is_acked = client.now(), outcome_of(answer) == "acked"
 
 
 async def _conditional(client: SimulatedClient, operation: Operation) -> None:
@@ -312,6 +365,10 @@ OPERATIONS: dict[str, Any] = {
     "create_if": _write_if,
     "replace_if": _write_if,
     "delete_if": _write_if,
+    "repeat": _repeat,
+    "repeat_late": _repeat,
+    "versions": list_versions,
+    "delete_version": _delete_version,
     "look": _look,
     "open": _open,
     "get": _get,

@@ -71,6 +71,18 @@ def get_page(bucket: str, options: Mapping[str, str]) -> bytes:
     return request_bytes(b"GET", _target(path, options), [])
 
 
+def get_versions(bucket: str, key: str) -> bytes:
+    """Return the request for all versions of a file."""
+    path = f"/v1/buckets/{encode_segment(bucket)}/versions/{encode_key(key)}"
+    return request_bytes(b"GET", path.encode(), [])
+
+
+def delete_version(bucket: str, key: str, version_id: str, headers: Headers) -> bytes:
+    """Return the request of S3 that deletes one version for good."""
+    path = f"/{encode_segment(bucket)}/{encode_key(key)}"
+    return request_bytes(b"DELETE", _target(path, {"versionId": version_id}), headers)
+
+
 def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
     """Return the request for a page of a bucket's feed."""
     path = f"/v1/buckets/{encode_segment(bucket)}/changes"

@@ -1,4 +1,4 @@
-"""The oracle, which judges a simulated run by the invariants in `INVARIANTS`.
+"""The oracle, which judges a simulated run by docs/PROMISES.md (`dynamo.sim.oracle.invariants`).
 
 It compares two records of the run. `dynamo.sim.world.history` has what clients sent and received,
 and `DiskRegistry` has every commit on every disk. The oracle asks nodes only what a client may ask,
@@ -20,8 +20,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-import attrs
-
 from dynamo.core.layout.layout import Layout
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
@@ -29,6 +27,7 @@ from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.oracle.exact import ExactChecks
 from dynamo.sim.oracle.feeds import FeedChecks
+from dynamo.sim.oracle.invariants import INVARIANTS, Description
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.merkle import TreeChecks
 from dynamo.sim.oracle.operations import OperationChecks
@@ -36,6 +35,7 @@ from dynamo.sim.oracle.pending_hints import PendingHintChecks
 from dynamo.sim.oracle.quiescent import QuiescentChecks
 from dynamo.sim.oracle.read_repair import RepairChecks
 from dynamo.sim.oracle.ring_changes import RingChecks
+from dynamo.sim.oracle.versions import VersionChecks
 from dynamo.sim.world.history import BucketChange, History
 from dynamo.sim.world.schedule import EPOCH_S, START_S
 from dynamo.sim.world.tally import Tally
@@ -53,120 +53,11 @@ WHOLE_S = 15.0
 """Time that the nodes get to notice who is up. If it is not enough, the checks that depend on it
 are skipped."""
 
+STAMP_S = 0.002
+"""Time by which two writes may differ and still have stamps in either order."""
+
 LOOK_S = 0.25
 """Time between two looks at the rings and the Merkle trees."""
-
-
-@attrs.frozen
-class Description:
-    """An invariant in plain words."""
-
-    text: str
-    exercised: bool = True
-    """True if a run can test the invariant."""
-
-    why: str = ""
-    """The reason why no run can test it."""
-
-
-INVARIANTS: dict[str, Description] = {
-    "I1": Description(
-        "No acknowledged write is lost. At rest, every node shows each acknowledged version, "
-        "whatever R is. Only a write that had seen the version, or that had no context, may have "
-        "replaced it."
-    ),
-    "I2": Description(
-        "Nodes invent no data. Every version that a client sees was written to this key by a "
-        "client, and is complete."
-    ),
-    "I3": Description(
-        "Replaced and deleted versions do not come back. At rest, no node shows a version that an "
-        "acknowledged write or delete replaced."
-    ),
-    "I4": Description(
-        "An old delete does not harm new data. If a key or bucket is created again after its "
-        "deletion, it stays."
-    ),
-    "I5": Description(
-        "A dot names one write. No disk ever holds two writes of a key with the same actor and "
-        "counter."
-    ),
-    "I6": Description(
-        "Replicas converge. At rest, all owners of a key hold equal records, fallbacks hold "
-        "nothing, and every chunk that a record names is on disk. Three things hold earlier. A "
-        "record is stored only after its chunks are durable. Merkle trees differ where records "
-        "differ. A read repairs the owners that answer it."
-    ),
-    "I7": Description(
-        "A disk forgets nothing. A record is only replaced by one that knows all that the old one "
-        "knew. A fallback drops a copy or a hint only after the owner has the data."
-    ),
-    "I8": Description(
-        "A write replaces what its client had seen. The old version never appears as a sibling of "
-        "the new one."
-    ),
-    "I9": Description(
-        "Strict quorums never read old data. In a strict bucket with R + W > N, a read or listing "
-        "shows every version that was acknowledged before it began, unless it was replaced. In "
-        "other buckets, a read shows at least what all owners had on disk before it began. Both "
-        "hold while the ring changes, too."
-    ),
-    "I10": Description(
-        "An acknowledged write is durable. When the client gets the answer, W nodes have the write "
-        "on disk."
-    ),
-    "I11": Description(
-        "A write creates one version, even if nodes repeat their requests to each other. Siblings "
-        "come only from concurrent writes."
-    ),
-    "I12": Description(
-        "Listings and totals are right. A listing shows exactly the keys that can be read, once "
-        "and in order. Each node counts its objects and bytes correctly."
-    ),
-    "I13": Description("Content is never damaged. Clients get exactly the bytes that were stored."),
-    "I14": Description(
-        "A bucket that cannot decide a condition exactly refuses the write with status 501, and "
-        "changes nothing."
-    ),
-    "I15": Description(
-        "Without faults, everything works. Once no fault has been active for a while, every "
-        "operation succeeds in time."
-    ),
-    "I16": Description(
-        "A change of the ring loses nothing. All nodes adopt the same layouts. During a change, an "
-        "acknowledged strict write has W owners in both rings. Reads switch to the new ring only "
-        "when R of its owners cannot miss such a write. A node drops data only if others hold it. "
-        "At rest, only the owners hold data, and a node that is in no ring does not serve."
-    ),
-    "I17": Description(
-        "Old and new versions of the software work in one cluster.",
-        False,
-        "There is only one version of the format.",
-    ),
-    "I18": Description(
-        "A node does not collect timers. At rest only a few are pending, however long it has "
-        "worked."
-    ),
-    "I19": Description(
-        "Conditions are exact. In a strict bucket that keeps the latest version, one order of all "
-        "reads, writes and deletes of a file explains every answer. A conditional write makes at "
-        "most one version, however often it is repeated, and none if it got 412 or 404."
-    ),
-    "I20": Description(
-        "Copies lie on different hosts. At rest, no host has a record twice. The W nodes that have "
-        "an acknowledged write run on W hosts."
-    ),
-    "I21": Description(
-        "A feed misses nothing. A reader that keeps the change with the highest order of each file "
-        "ends with the state of the store. Each version that it gets was written by a client, and "
-        "no version follows one that has replaced it."
-    ),
-}
-"""The promises that every run must keep, by the name that reports use.
-
-*At rest* means that all faults are over, all nodes are up, and the cluster has settled
-(`Oracle.settled`). docs/TESTING.md says when each check runs, and which violations are excused.
-"""
 
 
 class Oracle:
@@ -201,8 +92,8 @@ class Oracle:
         """True if `settle` tests read repair. If not, it reads some keys later, so that reads do
         not hide faults of anti-entropy."""
 
-        self._apart = 0.0
-        """Largest error of a wall clock, or difference between two, so far. In seconds."""
+        self._clock_errors = (0.0, 0.0)
+        """The lowest and the highest error of any wall clock so far, in seconds."""
 
         self._unequal: dict[bytes, None] = {}
         """Rows whose owners differed at the last comparison."""
@@ -375,7 +266,7 @@ class Oracle:
                 repair.mended(self._unequal_now())
             repair.resume()
         self._wait(self.settled, STEP_S)
-        rest.apart = self._apart
+        rest.apart = self._clock_errors[1] - self._clock_errors[0] + STAMP_S
         if not self._whole():
             self.tally.broken(
                 "I6", self._now(), "Some nodes are down, or other nodes believe that they are."
@@ -391,9 +282,11 @@ class Oracle:
             self._wait(self.settled, STEP_S)
             rest.mended()
         ExactChecks(rest).check()
+        VersionChecks(rest).check()
         if self.clients.readers:
             self._wait(self.settled, STEP_S)
             FeedChecks(rest).check(self.clients.readers)
+        ExactChecks(rest).check_memo()
 
     def _wait(self, until: Callable[[], bool], step: float, most: float = SETTLE_S) -> None:
         end = self.world.schedule.now + most
@@ -447,7 +340,7 @@ class Oracle:
             self.live.well_since = self.world.schedule.now
         now = EPOCH_S + self.world.schedule.now - START_S
         wrong = [host.wall() - now for host in self.world.hosts.values()]
-        self._apart = max(self._apart, max(wrong) - min(wrong), *wrong, *(-w for w in wrong))
+        self._clock_errors = (min(*wrong, *self._clock_errors), max(*wrong, *self._clock_errors))
         self.world.schedule.callLater(LOOK_S, self._look)
 
 

@@ -3,7 +3,8 @@
 - A write with a context replaces the versions that its client had been shown, and no others.
 - A write without a context replaces all that its coordinator holds at that moment. So it may have
   replaced any write that began before it was over.
-- If a client gave up, nodes may still execute its write until a second after the network has
+- Each try is a request of its own. An answer to one try does not end another.
+- If a client gave up, nodes may still execute its try until a second after the network has
   delivered the end of the connection. They may also never execute it.
 - If nodes execute any other write again later, this changes nothing.
 """
@@ -11,6 +12,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 
 from dynamo.sim.world.history import Write
 
@@ -126,11 +128,11 @@ def stale(
 
 
 def surely_there(writes: Sequence[Write], begun: float, ended: float) -> Write | None:
-    """Return a version that proves that the key exists during a request, or None.
+    """Return the last version that proves that the key exists during a request, or None.
 
     It was acknowledged before `begun`, and no delete can have reached it by `ended`.
     """
-    for v in writes:
+    for v in reversed(writes):
         if v.outcome != "acked" or v.deletes or v.ended >= begun:
             continue
         if not any(
@@ -141,16 +143,10 @@ def surely_there(writes: Sequence[Write], begun: float, ended: float) -> Write |
     return None
 
 
-def surely_last(writes: Sequence[Write], apart: float) -> Write | None:
-    """Return the write that was certainly the last one, or None.
+def may_be_last(writes: Sequence[Write], apart: float) -> list[Write]:
+    """Return the writes that may have the highest stamp, if clocks differ by `apart` seconds.
 
-    It was acknowledged, and it began at least `apart` seconds after every other write was over.
+    Each of the others was over so long before an acknowledged one began.
     """
-    done = [w for w in writes if w.possible]
-    if not done:
-        return None
-    last = max(done, key=lambda w: w.begun)
-    if last.outcome != "acked":
-        return None
-    others = (w.end_or_never() for w in done if w is not last)
-    return last if all(end + apart < last.begun for end in others) else None
+    last = max((w.begun for w in writes if w.outcome == "acked"), default=-inf)
+    return [w for w in writes if w.possible and w.end_or_never() + apart >= last]

@@ -1,7 +1,7 @@
 """The content of all simulated drives, updated and checked at each commit.
 
 A `Mirror` holds the decoded records of each drive. The checks here need only the drives. A dot
-names one write (I5), and a write has one dot (I11). No record forgets (I7), and no node drops what
+names one write (I5), and a try has one dot (I11). No record forgets (I7), and no node drops what
 others still need (I3, I7, I16).
 """
 
@@ -15,7 +15,7 @@ from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.record import EMPTY, Context, Record, Version
 from dynamo.errors import Corrupt
 from dynamo.sim.oracle.chunks import ChunkChecks
-from dynamo.sim.oracle.disk_mirror import Located, Mirror, covers, describe, dots_of, knows
+from dynamo.sim.oracle.disk_mirror import Located, Mirror, covers, describe, knows
 from dynamo.sim.oracle.hints import HintChecks
 from dynamo.sim.oracle.visibility import Dot, Losses, Visibility
 from dynamo.sim.world.history import History, Place
@@ -249,17 +249,16 @@ class DiskRegistry:
             if known is None:
                 self.versions[dot] = version.strip()
                 write = self._history.by_etag.get(version.etag)
-                if write is not None:
+                # A delete by id has the ETag of the version that it deletes.
+                if write is not None and not version.deleted:
                     dots = self.dots.setdefault(write.id, set())
                     dots.add(dot)
                     # A bucket that was made again may have a copy, in a row of its own.
                     here = sorted(f"{a}.{c}" for at, a, c in dots if at == row)
-                    if len(here) > 1 and not write.again:
-                        ids = ", ".join(here)
-                        self.broken(
-                            "I11",
-                            f"{write.id} of {self.told(row)} was stored more than once: {ids}",
-                        )
+                    if len(here) > write.tries:
+                        told = f"{write.id} of {self.told(row)} was stored more than once a try"
+                        broken = "I24" if write.is_recalled else "I11"
+                        self.broken(broken, f"{told}: {', '.join(here)}")
             elif (known.write, known.stamp, known.etag) != (
                 version.write,
                 version.stamp,
@@ -286,7 +285,8 @@ class DiskRegistry:
         own = [a for a in new.context if a.split("~")[0] == name and a.count("~") < RESERVED]
         dots = [(row, a, n) for a in own if (n := new.context[a]) > old.context.get(a, 0)]
         hidden = [d for d in dots if d not in self.versions and d not in self._hidden]
-        if hidden and old.versions and dots_of(new) == dots_of(old):
+        is_same = Record({}, new.versions).has_same_versions(Record({}, old.versions))
+        if hidden and old.versions and is_same:
             self.broken(
                 "I1",
                 f"a write of {self.told(row)} lost to an older version that {name} held: "

@@ -67,24 +67,30 @@ class FeedChecks:
         writes = [by_etag.get(report.etag) for report in reports if report.etag]
         told = [write for write in writes if write is not None and write.place == place]
         known = max(reports, key=lambda report: report.order).etag if reports else ""
-        wrong = ""
+        wrong, concerned = "", list[Write | None]()
         if len(told) < len(writes):
             self._broken(reader, f"was told a version of {name(place)} that nobody wrote")
         elif known != etag and (reports or self._is_owed(reader, by_etag.get(etag))):
             have = [by_etag[each].id if each else "no file" for each in (known, etag)]
             wrong = f"ends with {have[0]} of {name(place)}, but the store has {have[1]}"
+            concerned += [by_etag.get(known), by_etag.get(etag)]
         for newer, older in pairwise(told):
             if self._has_replaced(newer, older):
                 wrong = f"was told {older.id} of {name(place)} after {newer.id}, which replaced it"
+                concerned += [newer, older]
         losses = self.rest.registry.losses
         if not wrong:
             live.tally.held("I21", 1 + len(reports))
-        elif any(losses.lost.get(row) for _, row in self.rest.registry.rows(place)):
+        elif any(self._was_lost(place, write) for write in concerned):
             live.excused["disk lost"] += 1
         elif losses.put_back & {write.id for write in told}:
             live.excused["put back"] += 1
         else:
             self._broken(reader, f"{wrong}; {self.rest.records(place)}")
+
+    def _was_lost(self, place: Place, write: Write | None) -> bool:
+        """Return True if only a lost disk had a write, or its replacement. None is a delete."""
+        return self.rest.has_lost_delete(place) if write is None else self.rest.forgotten(write)
 
     def _is_owed(self, reader: SimulatedReader, write: Write | None) -> bool:
         """Return True if a reader has to learn of the write that a listing shows."""
@@ -99,7 +105,8 @@ class FeedChecks:
             return older.id in (newer.seen or ()) and not self.rest.live.uncovered(newer, older)
         registry = self.rest.registry
         if properties is None:
-            return newer.needs == older.id
+            is_final = older.tries == 1 and newer.place not in self.rest.live.history.removals
+            return newer.needs == older.id and is_final
         orders = [[registry.versions[d].order for d in registry.dots[w.id]] for w in (newer, older)]
         return max(orders[1]) < min(orders[0])
 

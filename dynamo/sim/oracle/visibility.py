@@ -85,6 +85,11 @@ class Losses:
             for actor, counter in context.items()
         )
 
+    def is_lost(self, dot: Dot) -> bool:
+        """Return True if only a drive that has lost it may have had this version."""
+        row, actor, counter = dot
+        return any(counter <= lost.get(actor, 0) for lost in self.lost.get(row, ()))
+
     def note_put_back(self, name: str, row: bytes, old: Record, now: Record) -> None:
         """Record the versions that a drive shows again after it was put back to an old state.
 

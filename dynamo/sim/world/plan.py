@@ -54,6 +54,9 @@ class Operation:
     again: str = ""
     """The node that gets the same request if `entry` does not answer, or ""."""
 
+    of: int = 0
+    """Number of the write that this operation sends again after it has ended, or 0."""
+
 
 @attrs.frozen(kw_only=True)
 class PlannedFault:

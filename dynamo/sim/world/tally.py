@@ -22,7 +22,7 @@ class Violation:
 
 @attrs.define
 class Tally:
-    """The tests and the violations of each invariant ("I1" to "I18")."""
+    """The tests and the violations of each invariant."""
 
     exercised: Counter[str] = attrs.field(factory=Counter)
     """Number of tests by invariant, passed or not."""

@@ -39,7 +39,7 @@ from dynamo.sim.world.schedule import Schedule, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
 from dynamo.sim.world.trace import Trace
 
-API_PORT, CLUSTER_PORT = 8001, 7001
+API_PORT, S3_PORT, CLUSTER_PORT = 8001, 9001, 7001
 
 READ_ODDS = 0.3
 """Share of the machines whose nodes have to read from the disk."""

@@ -18,7 +18,6 @@ from twisted.python.failure import Failure
 from dynamo.core.barriers import GracePeriods, KeyWatches
 from dynamo.core.chunk_uses import ChunkUses
 from dynamo.core.versions.record import EMPTY, Context, Record, Version, join_contexts
-from dynamo.core.versions.reservations import NOTHING_CLAIMED, ClaimedDots
 from dynamo.core.versions.size_limits import VERSIONS_MANY
 from dynamo.errors import Corrupt, DynamoError, NoSuchBucket
 from dynamo.log import make_logger
@@ -151,7 +150,7 @@ class RecordStore(RecordReader):
         actor: str,
         stamp: int,
         context: Context | None,
-        claims: ClaimedDots = NOTHING_CLAIMED,
+        claims: Context | None = None,
         latest: bool = False,
         write: bytes = b"",
         owner: bool = True,
@@ -179,11 +178,8 @@ class RecordStore(RecordReader):
             other = load_for_write(txn, effects, beside, bucket_id, key)
             if other.has_history():
                 known = old.merge(bodies.join(txn, beside, row, other), latest=latest)
-            blind = context is None and bool(claims.dots)
-            seen = join_contexts(known.context, claims.dots) if blind else context
+            seen = join_contexts(known.context, claims) if context is None and claims else context
             new = write_version(txn, known, draft, actor, stamp, seen, latest, write)
-            if blind and new is not known and not latest:
-                new = new.with_replaced(claims.writes, stamp)
             if not new.has_history():
                 new = make_lost_tombstone(txn, table, row, actor, stamp)
                 if new is EMPTY:
@@ -202,22 +198,33 @@ class RecordStore(RecordReader):
         return stored.addErrback(self._met_damage, bucket_id, key)
 
     def merge(
-        self, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
+        self,
+        bucket_id: bytes,
+        key: bytes,
+        record: Record,
+        *,
+        latest: bool = False,
+        is_pulled: bool = False,
     ) -> Deferred[Record]:
-        """Merge a record from elsewhere into the owned one. The Deferred fires with the result."""
+        """Merge a record from elsewhere into the owned one. The Deferred fires with the result.
+
+        `is_pulled` is described at `CommitEffects`.
+        """
         self.note_arrival(bucket_id, key, record)
-        job = partial(self._merge, (bucket_id, key, record, latest))
+        job = partial(self._merge, (bucket_id, key, record, latest), is_pulled=is_pulled)
         return self.submit_versions(
             (bucket_id, key), record.versions, [RECORDS], job, latest=latest
         )
 
-    def merge_all(self, many: Sequence[Merging]) -> Deferred[list[Record | DynamoError]]:
+    def merge_all(
+        self, many: Sequence[Merging], *, is_pulled: bool = False
+    ) -> Deferred[list[Record | DynamoError]]:
         """Merge several records in one job. The Deferred fires with a record or an error for each.
 
         An error that concerns the whole commit, such as a full disk, fails the Deferred.
         """
         if has_many_chunks([version for _, _, record, _ in many for version in record.versions]):
-            return Deferred.fromCoroutine(self._merge_each(many))
+            return Deferred.fromCoroutine(self._merge_each(many, is_pulled))
         for bucket_id, key, record, _ in many:
             self.note_arrival(bucket_id, key, record)
 
@@ -225,16 +232,18 @@ class RecordStore(RecordReader):
             outcomes: list[Record | DynamoError] = []
             for one in many:
                 try:
-                    outcomes.append(self._merge(one, txn, effects))
+                    outcomes.append(self._merge(one, txn, effects, is_pulled))
                 except DynamoError as error:
                     outcomes.append(error)
             return outcomes
 
         return self.submit(job, frees_space=False, writes=len(many))
 
-    async def _merge_each(self, many: Sequence[Merging]) -> list[Record | DynamoError]:
+    async def _merge_each(
+        self, many: Sequence[Merging], is_pulled: bool
+    ) -> list[Record | DynamoError]:
         """Merge each record in a job of its own, because some have to be counted before."""
-        merged = [self.merge(place, key, new, latest=latest) for place, key, new, latest in many]
+        merged = [self.merge(*one[:3], latest=one[3], is_pulled=is_pulled) for one in many]
         ended: list[tuple[bool, Any]] = await DeferredList(merged, consumeErrors=True)
         for is_merged, result in ended:
             if not is_merged:
@@ -272,7 +281,10 @@ class RecordStore(RecordReader):
             frees_space=True,
         )
 
-    def _merge(self, merging: Merging, txn: Transaction, effects: CommitEffects) -> Record:
+    def _merge(
+        self, merging: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
+    ) -> Record:
+        effects.is_pulled = is_pulled
         if merging[0] in self.deleted_buckets:
             return record_jobs.merge_late(txn, effects, merging)
         return record_jobs.merge(txn, effects, self.chunks, merging)

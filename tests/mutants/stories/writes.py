@@ -61,12 +61,25 @@ def a_node_writes_with_a_disk_that_was_put_back(s, a):
     write_twice_around(s, a, lambda: s.drive(a).roll_back(before))
 
 
-@shows("retry-makes-a-sibling", "late-try-deletes-the-stored-one")
-def the_first_try_arrives_after_the_second(s, a, b, c, d):
-    begin_late(s, d, writing("x", attempt=1))
-    s.write(a, "x", attempt=2)
+def overlap_two_tries(s, owner, other):
+    begin_late(s, other, writing("x", attempt=1))
+    s.write(owner, "x", attempt=2)
     s.deliver()
+
+
+@shows("retry-makes-a-sibling")
+def the_first_try_arrives_after_the_second(s, a, b, c, d):
+    overlap_two_tries(s, a, d)
     expect(s.read(a, r=3), ["x"])
+
+
+@shows("late-try-deletes-the-stored-one")
+def a_node_of_an_older_release_gets_two_tries(s, a, b, c, d):
+    """It drops all versions of a write that the record remembers as replaced."""
+    overlap_two_tries(s, a, d)
+    node = s.world.node(a)
+    record = node.records.read(node.buckets.get(BUCKET).bucket_id, b"k")
+    expect({v.body for v in record.versions if v.write not in record.replaced}, {b"x"})
 
 
 @shows("late-try-published")

@@ -1,0 +1,157 @@
+"""Draws runs that are full of retries.
+
+Again and again a node stands still, is cut off or dies in the middle of some requests. Their
+clients give up within milliseconds, repeat them elsewhere, and go on to write and read the same
+files. So the tries of a request overlap, and the first one often arrives last. One clock is wrong
+by less than the cluster corrects.
+
+These runs also delete versions by id, and repeat acknowledged writes: some while their file
+remembers them, some after it has forgotten them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+from typing import Any
+
+import attrs
+
+from dynamo.core.versions.record import REPLACED_MAX, RETRIED_MS
+from dynamo.sim.clients.races import EXACT
+from dynamo.sim.world.plan import LASTING_S, Operation, Plan, PlannedFault
+
+SECONDS, FIRST_S, CLIENTS = 40.0, 6.0, 6
+SIZES = (3, 3, 4, 5, 5)
+CLOCK_ERRORS_S = (0.3, 0.3, 0.9, -0.3, 0.0)
+SHARES = {"exact": 2, "versioned": 3, "suspended": 1, "latest": 1, "plain": 3, "strict": 2}
+"""The weight of each bucket."""
+
+REMEMBERING = ("exact", "versioned", "suspended", "strict")
+"""The buckets in which a retry has to find an acknowledged try."""
+
+PATIENCES_S = (0.01, 0.03, 0.1)
+TIME_PASSES_SHARE = 0.25
+"""Share of the runs at whose end all clocks move on by more than a file remembers."""
+
+
+def draw(seed: int, *, links: bool) -> Plan:
+    """Return the plan of a seed. With `links`, no process may fail."""
+    rng = Random(f"{seed}:retries")
+    names = [f"n{number}" for number in range(1, rng.choice(SIZES) + 1)]
+    drawing = _Drawing(rng, names)
+    drawing.fault(0.0, "clock_jump", ["n1"], SECONDS, rng.choice(CLOCK_ERRORS_S))
+    at = FIRST_S
+    while at < SECONDS - 6.0:
+        at += drawing.hitch(at, links=links) + 1.5
+    drawing.outlast_by_writes(rng.uniform(0.0, SECONDS - 10.0))
+    if rng.random() < TIME_PASSES_SHARE:
+        drawing.outlast_by_time(SECONDS - 1.0)
+    return Plan(
+        seed=seed,
+        size=len(names),
+        clients=CLIENTS,
+        seconds=SECONDS,
+        operations=tuple(sorted(drawing.operations, key=lambda each: (each.at, each.number))),
+        faults=tuple(drawing.faults),
+    )
+
+
+@attrs.define(eq=False)
+class _Drawing:
+    """The operations and faults of a run, while they are drawn."""
+
+    rng: Random
+    names: Sequence[str]
+    operations: list[Operation] = attrs.field(factory=list)
+    faults: list[PlannedFault] = attrs.field(factory=list)
+
+    def fault(
+        self, at: float, kind: str, targets: Sequence[str], seconds: float, amount: float = 0.0
+    ) -> None:
+        self.faults.append(
+            PlannedFault(at=at, kind=kind, targets=tuple(targets), seconds=seconds, amount=amount)
+        )
+
+    def hitch(self, at: float, *, links: bool) -> float:
+        """Add a fault of one node, and the requests that meet it. Return its length in seconds."""
+        rng = self.rng
+        slow = rng.choice(("n1", "n1", *self.names[:3]))
+        others = [name for name in self.names if name != slow]
+        lasts = rng.choice((1.0, 1.0, 1.0, 4.0)) * rng.uniform(0.3, 1.0)
+        kind = "hold" if links else rng.choice(("hold", "hold", "pause", "kill"))
+        self.fault(at, kind, [slow], lasts)
+        if len(others) > 2 and rng.random() < 0.4:
+            # A retry that only fallbacks have stored is hidden from the first try.
+            self.fault(at, "partition", rng.sample(others, 2), lasts + rng.uniform(0.0, 0.5))
+        for client in range(CLIENTS - 1):
+            file = self._file(client, rng.choices(list(SHARES), list(SHARES.values()))[0])
+            self._overlap(at, slow, others, file)
+            for _ in range(2):
+                self._add(at + lasts + rng.uniform(0.0, 0.5), "get", self.names, **file)
+        self._repeat(at - 0.4, self._file(CLIENTS - 1, rng.choice(REMEMBERING)), rng.randint(0, 3))
+        return lasts
+
+    def outlast_by_writes(self, at: float) -> None:
+        """Add a write that is repeated after more writes than its file remembers."""
+        file = self._file(CLIENTS - 1, self.rng.choice(("exact", "strict", "plain")))
+        self._repeat(at, file, REPLACED_MAX + 2, "repeat_late")
+
+    def outlast_by_time(self, at: float) -> None:
+        """Add writes that are repeated after a longer time than their files remember."""
+        for name in self.names:
+            self.fault(at, "clock_jump", [name], LASTING_S, RETRIED_MS / 1000 + 60.0)
+        for client, bucket in enumerate(REMEMBERING):
+            file = self._file(client, bucket)
+            first = self._add_repeatable(at - 1.0, "put", **file)
+            last = self._add_repeatable(at + 0.1, "put", **file)
+            last = self._add_repeatable(at + 0.1, "put", after=last, **file)
+            self._add(at + 0.1, "repeat_late", self.names, after=last, of=first, **file)
+
+    def _overlap(self, at: float, slow: str, others: Sequence[str], file: dict[str, Any]) -> None:
+        """Add a write that the node `slow` gets just before its fault, and what follows it."""
+        rng, bucket = self.rng, file["bucket"]
+        self._add(at - 0.4, "put", [slow], **file)
+        at -= rng.uniform(-0.002, 0.006)
+        has_context = bucket not in EXACT and rng.random() < 0.5
+        hasty = {"patience": rng.choice(PATIENCES_S), "again": rng.choice(others)}
+        kind = rng.choice(("put", "put", "delete"))
+        last = self._add(at, kind, [slow], seen=has_context and rng.random() < 0.4, **hasty, **file)
+        if rng.random() < 0.3:
+            self._add_repeatable(at + rng.uniform(0.0, 0.01), "put", **file)
+        kinds = ["put", "put", "delete"]
+        if bucket in EXACT:
+            kinds += ["replace_if", "replace_if", "create_if"]
+        if bucket == "versioned" and rng.random() < 0.5:
+            kinds += ["delete_version"] * 4
+        for kind in rng.choices(kinds, k=2):
+            last = self._add(at, "get", others, after=last, **file)
+            again = rng.choice(("", *others))
+            last = self._add(at, kind, others, after=last, seen=has_context, again=again, **file)
+        self._add(at, "versions" if bucket == "versioned" else "get", others, after=last, **file)
+
+    def _repeat(self, at: float, file: dict[str, Any], between: int, kind: str = "repeat") -> None:
+        """Add a write that is sent again after its answer, and after `between` other writes."""
+        last = self._add_repeatable(at, "put", **file)
+        first = self.rng.choice(("put", "put", "delete"))
+        repeated = last = self._add_repeatable(at, first, after=last, **file)
+        for _ in range(between):
+            last = self._add_repeatable(at, "put", after=last, **file)
+        last = self._add(at + 0.5, kind, self.names, after=last, of=repeated, **file)
+        self._add(at + 0.5, "get", self.names, after=last, **file)
+
+    def _file(self, client: int, bucket: str) -> dict[str, Any]:
+        """Return the fields of the operations of one client on a new file."""
+        return {"client": client, "bucket": bucket, "key": f"f/{len(self.operations)}"}
+
+    def _add_repeatable(self, at: float, kind: str, **fields: Any) -> int:
+        return self._add(at, kind, self.names, again=self.rng.choice(self.names), **fields)
+
+    def _add(self, at: float, kind: str, entries: Sequence[str], **fields: Any) -> int:
+        """Add an operation at one of the nodes `entries`, and return its number."""
+        number, entry = len(self.operations) + 1, self.rng.choice(entries)
+        size = 70_000 if self.rng.random() < 0.03 else 40
+        self.operations.append(
+            Operation(number=number, at=at, kind=kind, entry=entry, size=size, **fields)
+        )
+        return number
