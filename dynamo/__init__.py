@@ -30,12 +30,14 @@ The packages, from the lowest layer to the highest:
 - `storage`: a node's disk. One thread commits many writes at once. A write is acknowledged only
   after its commit is synced. Large bodies are cut into chunks, which are files named by their
   digest.
+- `asking`: the one way to ask several nodes, and to wait for enough answers.
 - `replica`: one interface to the data of any node, whether it is this node or a peer.
 - `cluster`: the members, found by gossip (SWIM with Lifeguard), and their agreement on the ring. If
   a node goes down, other nodes are asked in its place. It still owns its keys.
 - `coordinator`: the entry node's part of every client request.
 - `background`: work that no client waits for, such as hinted handoff, anti-entropy and moving data
   after a change of the ring.
+- `feed` and `delivery`: the changes of a bucket, and sending them to webhooks and mirrors.
 - `api`: HTTP for clients, operators and peers. It also serves the web pages in `console`.
 - `config`: the configuration file.
 - `node`: builds a node from all these parts. Clock, random numbers and network enter here.
