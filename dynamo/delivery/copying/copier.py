@@ -14,14 +14,14 @@ from dynamo.coordinator.secrets.encryption import default_key
 from dynamo.core.delivery.mirrors import MirrorRule, note_site
 from dynamo.core.delivery.offers import BODY_BYTES_MAX, RESOURCE, Greeting
 from dynamo.core.feed.changes import Change
-from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import versioning_of
+from dynamo.delivery.copying.bucket_setup import greet, make_bucket, offers_versions
 from dynamo.delivery.copying.matching import Labels, Matching
 from dynamo.delivery.copying.offering import Offering
 from dynamo.delivery.copying.originals import Mismatch, Originals, Task, Wanted
 from dynamo.delivery.copying.receiving import site_of
-from dynamo.delivery.copying.remote_bucket import RemoteBucket, StoreRefused, make_payload, xml_in
+from dynamo.delivery.copying.remote_bucket import RemoteBucket, StoreRefused, xml_in
 from dynamo.delivery.copying.uploading import Uploader
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.errors import NotReady
@@ -36,7 +36,6 @@ OTHER_STORE = "s3"
 """Stands for the site of a bucket in a store of another kind, which tells none."""
 
 _greeting = msgspec.json.Decoder(Greeting)
-_ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
 @attrs.frozen(kw_only=True)
@@ -54,17 +53,14 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
 
     Raise `DeliveryFailed` if it cannot be used.
     """
-    listing = {"list-type": "2", "max-keys": "1"}
-    answer = await target.ask("GET", query={RESOURCE: "", **listing}, accept=(400, 404, 501))
-    if answer.status in (400, 501):
-        answer = await target.ask("GET", query=listing, accept=(404,))
-    if answer.status == 404 and b"NoSuchBucket" in answer.body:
+    answer = await greet(target, RESOURCE)
+    if answer is None:
         return None
     try:
         greeting = _greeting.decode(answer.body)
     except (msgspec.MsgspecError, ValueError):
         xml_in(answer)
-        has_versions = await _offers_versions(target, source)
+        has_versions = await offers_versions(target, source)
         return Abilities(site=OTHER_STORE, has_versions=has_versions)
     wants_versions = bool(versioning_of(source.properties))
     can_merge = greeting.keeps_latest and greeting.is_owner
@@ -72,7 +68,7 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
         raise DeliveryFailed(_explain_refusal(greeting, target.name), is_down=True)
     has_versions = greeting.has_versions
     if wants_versions and not has_versions and can_merge:
-        has_versions = await _offers_versions(target, source)
+        has_versions = await offers_versions(target, source)
     # An offer would pass by what only that bucket does: keeping versions, or encrypting.
     does_more = has_versions > wants_versions or greeting.encrypts > (
         default_key(source) is not None
@@ -93,18 +89,6 @@ def _explain_refusal(greeting: Greeting, name: str) -> str:
     return f"{start} the key owns it. Run there: dynamo key allow KEY --owner {name}"
 
 
-async def _offers_versions(target: RemoteBucket, source: Bucket) -> bool:
-    """Return True if a bucket keeps versions. If `source` does, ask it to."""
-    lacking = (400, 403, 405, 409, 501)
-    answer = await target.ask("GET", query={"versioning": ""}, accept=lacking)
-    status = xml_in(answer).findtext("Status") if answer.status == 200 else "unknown"
-    if status or not versioning_of(source.properties):
-        return status == "Enabled"
-    body = make_payload(_ENABLE)
-    answer = await target.ask("PUT", query={"versioning": ""}, body=body, accept=lacking)
-    return answer.status < 300
-
-
 async def prepare(
     coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucket
 ) -> Abilities:
@@ -123,7 +107,7 @@ async def prepare(
     if found is None:
         # The loss is noted first, because a bucket that was made again may look like the old one.
         await note("")
-        await _make_bucket(target, source)
+        await make_bucket(target, source)
         found = await _look_at(target, source)
     if found is None:
         raise DeliveryFailed(
@@ -131,15 +115,6 @@ async def prepare(
         )
     await note(found.site)
     return found
-
-
-async def _make_bucket(target: RemoteBucket, source: Bucket) -> None:
-    where = f"<LocationConstraint>{target.remote.region}</LocationConstraint>"
-    text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
-    body = make_payload(b"" if target.remote.region == "us-east-1" else text.encode())
-    locks = {b"x-amz-bucket-object-lock-enabled": b"true"} if can_lock(source.properties) else {}
-    ask = partial(target.ask, "PUT", body=body, accept=(409,))
-    await Uploader(target).as_far_as_known(ask, locks)
 
 
 @attrs.define(eq=False)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from html import escape
 
 import attrs
 
@@ -19,7 +18,7 @@ from dynamo.coordinator.secrets.encryption import key_kind
 from dynamo.core.delivery.version_plan import FOREIGN, MARKER, plan_versions
 from dynamo.core.retention.tags import TAGS, tags_of
 from dynamo.core.versions.file_versions import NULL, is_delete_marker
-from dynamo.delivery.connection import TargetAnswer
+from dynamo.delivery.copying.labels import is_copy_of, label_in, label_of
 from dynamo.delivery.copying.originals import (
     VERSIONS_MAX,
     Difference,
@@ -33,11 +32,8 @@ from dynamo.delivery.copying.remote_bucket import (
     Listed,
     RemoteBucket,
     StoreRefused,
-    etag_in,
-    make_payload,
-    xml_in,
 )
-from dynamo.delivery.copying.uploading import LABEL, META, Uploader, headers_of, label_of
+from dynamo.delivery.copying.uploading import Uploader
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.errors import DynamoError
 
@@ -111,7 +107,7 @@ class Matching:
     async def _match_current(self, wanted: Wanted) -> tuple[Difference | None, bool]:
         """Make the copy like the current version. Return how it differed, and True if it is now."""
         key, ask = wanted.key, self._target.ask
-        head = await ask("HEAD", key, accept=(404,))
+        head = await self._target.head(key)
         has_copy, is_folder = head.status != 404, key.endswith("/")
         if has_copy and is_folder:
             # Some stores answer for each folder that has files, and fail conditions because of it.
@@ -122,7 +118,7 @@ class Matching:
             await self.uploader.give_up(key)
             if not (has_copy and self.copies_deletes):
                 return None, True
-        elif has_copy and _is_copy_of(original, head):
+        elif has_copy and is_copy_of(original, head):
             return await self._match_tags(original, {}), True
         elif key_kind(original.version) == "customer":
             raise DeliveryFailed(CUSTOMER_KEY)
@@ -187,7 +183,7 @@ class Matching:
             return [each.id for each in there] == [NULL]
         if there:
             return False
-        head = await self._target.ask("HEAD", key, accept=(404,))
+        head = await self._target.head(key)
         has_any = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"
         # Another sender may have stored the first version since the listing.
         return has_any and not await self._list_versions(key)
@@ -227,7 +223,7 @@ class Matching:
         label = self.labels.get((copy.key, copy.id))
         if label is None:
             head = await self._target.ask("HEAD", copy.key, {"versionId": copy.id})
-            label = head.headers.get(LABEL, b"").decode("latin-1")
+            label = label_in(head)
             label = FOREIGN if label == MARKER else label
             self._remember(copy.key, copy.id, label)
         return label
@@ -244,24 +240,11 @@ class Matching:
         # A label names the version, so such a copy has got the first tags with its content.
         if self.task == "follow" and query and (note is None or not note.stamp):
             return None
-        key, query, tags = original.key, {**query, "tagging": ""}, tags_of(original.version)
-        answer = await self._target.ask("GET", key, query, accept=(403, 404, 405, 501))
-        if answer.status != 200:
-            if tags and answer.status == 403:
-                raise StoreRefused(answer)
+        tags = tags_of(original.version)
+        if await self.uploader.read_tags(original.key, query) in (None, tags):
             return None
-        listed = xml_in(answer).iter("Tag")
-        if {tag.findtext("Key"): tag.findtext("Value") for tag in listed} == tags:
-            return None
-        if self.task != "compare" and not tags:
-            await self._target.ask("DELETE", key, query)
-        elif self.task != "compare":
-            pairs = "".join(
-                f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
-                for name, value in tags.items()
-            )
-            body = make_payload(f"<Tagging><TagSet>{pairs}</TagSet></Tagging>".encode())
-            await self._target.ask("PUT", key, query, body=body)
+        if self.task != "compare":
+            await self.uploader.write_tags(original.key, query, tags)
         return "different"
 
 
@@ -271,18 +254,3 @@ def _label(original: Original) -> str:
 
 def _summary(original: Original | None) -> object:
     return original and (label_of(original), tags_of(original.version))
-
-
-def _is_copy_of(original: Original, head: TargetAnswer) -> bool:
-    """Return True if the answer to a HEAD describes a copy of this version, tags aside."""
-    version, there = original.version, head.headers
-    if there.get(LABEL) == label_of(original).encode():
-        return there.get(b"content-length", b"%d" % version.size) == b"%d" % version.size
-    here = headers_of(version)
-    names = {name for name in there if name.startswith(META) or name in _STORED} - {LABEL}
-    is_alike = all(here.get(name) == there.get(name) for name in names | here.keys())
-    return is_alike and etag_in(head) == version.etag
-
-
-_STORED = (b"cache-control", b"content-encoding", b"content-language", b"expires")
-"""Headers of HTTP that a copy has only if its original has. Some stores add a disposition."""
