@@ -19,6 +19,7 @@ from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.api.buckets.changes_api import ChangesApi
 from dynamo.api.buckets.deliveries_api import DeliveriesApi
 from dynamo.api.buckets.mirrors_api import MirrorsApi
+from dynamo.api.buckets.remotes_api import RemotesApi
 from dynamo.api.buckets.restore_api import RestoreApi
 from dynamo.api.buckets.settings_api import SettingsApi
 from dynamo.api.buckets.versions_api import VersionsApi
@@ -60,6 +61,7 @@ from dynamo.coordinator.writes import WriteCoordinator
 from dynamo.core.access.bucket_limits import BucketLimits
 from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.hybrid_clock import HybridClock
+from dynamo.delivery.copying.mirrors import Mirrors
 from dynamo.delivery.service import DeliveryService
 from dynamo.feed.reading import FeedReader
 from dynamo.feed.responder import FeedResponder
@@ -300,6 +302,8 @@ def build_apis(
         room=self_check.room,
     )
     keys_api = KeysApi(keys, coordinator, agreed_clock)
+    mirrors = self_check.deliveries.kinds["copy"]
+    assert isinstance(mirrors, Mirrors)
     s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
     apps = (
         FormsApi(coordinator, partial(status, view)).app,
@@ -307,7 +311,8 @@ def build_apis(
         VersionsApi(coordinator).app,
         ChangesApi(changes).app,
         DeliveriesApi(coordinator, self_check.deliveries).app,
-        MirrorsApi(self_check.deliveries).app,
+        MirrorsApi(mirrors).app,
+        RemotesApi(mirrors).app,
         RestoreApi(coordinator, agreed_clock).app,
         SettingsApi(coordinator).app,
         operating.app,

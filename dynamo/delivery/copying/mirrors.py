@@ -13,11 +13,12 @@ from dynamo.core.delivery.deliveries import Delivery, Kind
 from dynamo.core.delivery.mirrors import MirrorRule, Remote, mirrors_of
 from dynamo.core.feed.changes import EVERYTHING
 from dynamo.core.versions.bucket import Bucket
-from dynamo.delivery.copying.copier import Copier
+from dynamo.delivery.copying.copier import Abilities, Copier, prepare
 from dynamo.delivery.copying.remote_bucket import RemoteBucket
 from dynamo.delivery.copying.remotes import Remotes
 from dynamo.delivery.outbound import Outbound
 from dynamo.delivery.targets import DeliveryFailed
+from dynamo.errors import Refused
 
 AT_ONCE = 8
 """Files, or batches of small ones, that a member sends to one remote at the same time."""
@@ -95,6 +96,16 @@ class Mirrors:
             target = self.open_bucket(remote, mirror.bucket)
             self._copiers[name] = Copier(self.coordinator, bucket, mirror, target)
         return self._copiers[name]
+
+    async def try_route(
+        self, source: Bucket, route: tuple[str, str, str], remote: Remote
+    ) -> Abilities:
+        """Return what the bucket of a `MirrorRule.route` can do. If it is missing, make it."""
+        name, there, _ = route
+        try:
+            return await prepare(self.coordinator, source, name, self.open_bucket(remote, there))
+        except DeliveryFailed as error:
+            raise Refused("remote_failed", f"{remote.url} cannot be used. {error}") from None
 
     def open_bucket(self, remote: Remote, name: str) -> RemoteBucket:
         """Return a bucket at a remote. Raise `ValueError` if its URL or `ca` is not valid."""
