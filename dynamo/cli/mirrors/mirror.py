@@ -91,7 +91,11 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
     try:
         client.ask("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
     except Failure as failure:
-        if failure.code == "remote_failed" and " 403 " in failure.message and not remote["key_id"]:
+        if (
+            failure.code == "remote_failed"
+            and " 403 " in failure.message
+            and not remote.get("key_id")
+        ):
             advice = f"Put a key for that store into {KEY_VARIABLE}, as ID.SECRET."
             raise Failure(f"{failure.message} {advice}") from None
         raise
