@@ -70,6 +70,9 @@ class PeerState:
     asked: bool = False
     """True if a handshake was tried since the member appeared, and since this node may last have
     missed something. It may have failed."""
+    stopped_without_hints: bool = False
+    """True if the member kept no hints for this node when it was stopped, and has not answered
+    since its return."""
     silent: bool = False
     """True if the member got the last question but did not answer."""
     asking: Deferred[None] | None = None
@@ -200,6 +203,8 @@ class PeerTable:
         self._revise(known)
         if not member.is_running:
             self.unmet.discard(member.name)
+            if known.standing.is_greeted:
+                known.stopped_without_hints = _stops(known) and member.name not in self._holders
             self._apply(known, Sign.WENT)
             return known
         if appeared or known.standing is Standing.AWAY:
@@ -271,7 +276,7 @@ class PeerTable:
         This includes members that were always healthy in the eyes of this node.
         """
         for known in self.by_name.values():
-            known.asked = False
+            known.asked = known.stopped_without_hints = False
             self._note_hints(known)
         self.ask_all_again()
         self._changed(None)
@@ -452,13 +457,16 @@ class PeerTable:
         asked yet.
 
         A member that is down or unreachable is left out, because nobody can wait for it. A member
-        without a part in the ring holds no hints.
+        without a part in the ring holds no hints. Nor does one that was stopped without any: after
+        its start it may gossip for seconds before its host name leads to it, and reads that waited
+        for it would fail.
         """
+        is_unknown = not (known.standing.is_greeted or known.stopped_without_hints)
         return (
             known.standing.is_asked
             and self._layout.knows(known.member.name)
             and (
-                (not known.standing.is_greeted and known.member.role is not Role.JOINING)
+                (is_unknown and known.member.role is not Role.JOINING)
                 or not known.asked
                 or bool(known.info is not None and known.info.hints.get(self.name, 0))
             )
@@ -547,6 +555,8 @@ class PeerTable:
                 self._note_silence(known, began)
             raise
         known.told_time, known.failing_since = (began, self._clock.seconds()), None
+        if known.is_running:
+            known.stopped_without_hints = False
         self._apply(known, Sign.ANSWERED)
         known.speaks, known.problem = hello.versions, self._problem(known, hello)
         if known.problem:

@@ -337,6 +337,34 @@ def test_a_peer_with_hints_for_this_node_is_asked_until_it_has_none() -> None:
     assert len(b.asked) == 4
 
 
+@pytest.mark.parametrize(
+    ("end", "hints", "was_suspected", "holders"),
+    [
+        (Liveness.LEFT, 0, False, ()),
+        (Liveness.LEFT, 1, False, ("b",)),
+        (Liveness.LEFT, 0, True, ("b",)),
+        (Liveness.DEAD, 0, False, ("b",)),
+    ],
+)
+def test_no_read_waits_for_a_peer_that_was_stopped_without_hints(
+    end: Liveness, hints: int, was_suspected: bool, holders: tuple[str, ...]
+) -> None:
+    """It is back in gossip, but its host name still leads to the pod that it had before."""
+    bench = Bench()
+    _, b = bench.take(B)
+    b.says(hints={"me": hints})
+    bench.take(B.with_liveness(end), appeared=False)
+    if was_suspected:
+        bench.peers.expect_hints_from_all()
+    b.refuses = True
+    bench.take(B)
+    assert bench.hint_holders() == holders
+    b.refuses = False
+    bench.clock.advance(RETRY_S)
+    b.says(hints={"me": 2})
+    assert bench.hint_holders() == ("b",)
+
+
 def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None:
     """A peer may have stored hints since it was last asked. An answer to an earlier question does
     not count."""
