@@ -2,12 +2,15 @@
 #     docker compose up --build
 # Then open http://localhost:8001. S3 clients use http://localhost:9001. Only this machine can reach the
 # ports, because with DYNAMO_ACCESS open, anybody who reaches them can read and change all files.
+# conf/compose/upgrade.sh replaces running nodes one after the other.
 
 x-node: &node
-  build: .
+  # Only the service `secret` builds the image, because several builds of one tag can collide.
   image: dynamo-node
+  # An image of this name in a registry is somebody else's.
+  pull_policy: never
   restart: unless-stopped
-  stop_grace_period: 30s
+  stop_grace_period: 5m
   environment:
     DYNAMO_JOIN: n1:7001,n2:7001,n3:7001
     DYNAMO_ACCESS: open
@@ -18,6 +21,7 @@ services:
   secret:  # makes the secret that the nodes share, and ends
     build: .
     image: dynamo-node
+    pull_policy: never
     command: sh -c "test -s /secrets/cluster || head -c 32 /dev/urandom | base64 > /secrets/cluster"
     volumes: ["secrets:/secrets"]
   n1:

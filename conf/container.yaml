@@ -6,4 +6,5 @@
 node: {data_dir: /data}
 listen: {api: "0.0.0.0:8001", cluster: "0.0.0.0:7001", s3: "0.0.0.0:9001"}
 # A container that is told to stop still serves for a while, so that its clients can move to others.
-limits: {shutdown_delay: 5}
+# Then uploads and downloads get time to end. Allow for both in the time after which it is killed.
+limits: {shutdown_delay: 5, shutdown_grace: 60}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +12,7 @@ import pytest
 import yaml
 
 from dynamo.config import Address, Config, load
+from dynamo.host.supervisor import STOP_S
 
 ROOT = Path(__file__).parent.parent
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
@@ -53,6 +56,51 @@ def test_the_nodes_in_compose_yaml_find_the_secret_that_was_made_for_them() -> N
         assert "secrets:/secrets:ro" in service["volumes"]
         assert service["depends_on"] == {"secret": {"condition": "service_completed_successfully"}}
     assert made["volumes"] == ["secrets:/secrets"]
+
+
+def test_one_service_builds_the_image_and_none_pulls_it() -> None:
+    """Builds of one tag collide, and a registry's image of that name is a stranger's."""
+    assert [name for name, service in ALL.items() if "build" in service] == ["secret"]
+    assert {(s["image"], s["pull_policy"]) for s in ALL.values()} == {("dynamo-node", "never")}
+
+
+def test_a_container_has_the_time_that_its_node_needs_to_stop(tmp_path: Path) -> None:
+    limits = config_of(SERVICES["n1"], tmp_path).limits
+    assert limits.shutdown_delay >= 5
+    several = yaml.safe_load((ROOT / "conf/compose/compose.yaml").read_text())["services"]
+    for service in (*SERVICES.values(), *several.values()):
+        minutes = int(service["stop_grace_period"].removesuffix("m"))
+        assert 60 * minutes > limits.shutdown_delay + limits.shutdown_grace + STOP_S
+
+
+DOCKER = """#!/bin/sh
+case "$2" in
+    config) printf '%s\\n' n2 secret n1 n3 ;;
+    ps) printf '%s\\n' $RUNNING ;;
+    up) echo "up $6" ;;
+    exec) echo wait; test "$4" != "$NOT_WELL" ;;
+esac
+"""
+
+
+@pytest.mark.parametrize(
+    ("running", "not_well", "steps"),
+    [
+        ("n1 n2 n3", "", "wait, up n1, wait, wait, up n2, wait, wait, up n3, wait"),
+        ("n1 n2 n3", "n2", "wait, up n1, wait, wait"),
+        ("n1 n2", "", "up n3, wait, up n1, wait, wait, up n2, wait, wait"),
+        ("n1 n2", "n1", "up n3, wait"),
+    ],
+)
+def test_the_upgrade_of_compose_stops_a_node_only_while_all_are_well(
+    tmp_path: Path, running: str, not_well: str, steps: str
+) -> None:
+    (tmp_path / "docker").write_text(DOCKER)
+    (tmp_path / "docker").chmod(0o755)
+    environ = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "RUNNING": running, "NOT_WELL": not_well}
+    script = ROOT / "conf/compose/upgrade.sh"
+    done = subprocess.run([script], env=environ, capture_output=True, text=True, check=False)
+    assert (done.stdout.splitlines(), done.returncode) == (steps.split(", "), bool(not_well))
 
 
 def test_only_this_machine_reaches_the_nodes_in_compose_yaml() -> None:

@@ -10,15 +10,18 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
 
+from dynamo.cli.rollout.__main__ import command as rollout
 from dynamo.config import Config, load
 from dynamo.wire.node_info import DiskSpace
 from tests.support.s3 import S3Cluster
 
 CONF = Path(__file__).parent.parent / "conf"
+CHART = CONF / "helm" / "dynamo"
 RULES = CONF / "prometheus" / "dynamo-rules.yml"
 DASHBOARD = CONF / "grafana" / "dynamo.json"
 SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
@@ -33,6 +36,8 @@ def run(program: str, *args: str | Path) -> str:
 
 
 def config_of(environ: dict[str, str], folder: Path) -> Config:
+    assert environ["DYNAMO_NODE"].startswith("https:"), "other nodes answer the command only so"
+    assert environ["DYNAMO_CA"] == "/data/secrets/ca.pem"
     environ = {**environ, "DYNAMO_NODE_DATA_DIR": str(folder)}
     return load(CONF / "container.yaml", host_name="container", environ=environ)
 
@@ -46,10 +51,13 @@ def test_the_example_fills_in_the_compose_file(tmp_path: Path) -> None:
     assert (config.node.name, config.access, config.cluster.secret) == ("n1", "keys", SECRET)
 
 
+def objects_of_chart(*options: str) -> list[dict[str, Any]]:
+    return list(yaml.safe_load_all(run("helm", "template", "store", CHART, *options)))
+
+
 def test_the_pods_of_the_chart_find_each_other(tmp_path: Path) -> None:
-    run("helm", "lint", "--strict", CONF / "helm/dynamo")
-    made = yaml.safe_load_all(run("helm", "template", "store", CONF / "helm/dynamo"))
-    (nodes,) = (each["spec"] for each in made if each["kind"] == "StatefulSet")
+    run("helm", "lint", "--strict", CHART)
+    (nodes,) = (each["spec"] for each in objects_of_chart() if each["kind"] == "StatefulSet")
     variables = nodes["template"]["spec"]["containers"][0]["env"]
     for number in range(nodes["replicas"]):
         pod = f"store-{number}"
@@ -59,6 +67,30 @@ def test_the_pods_of_the_chart_find_each_other(tmp_path: Path) -> None:
         config = config_of({**environ, "DYNAMO_NAME": pod}, tmp_path)
         assert config.advertise.cluster == config.cluster.seeds[number]
         assert config.advertise.cluster.host.startswith(f"{pod}.{nodes['serviceName']}.")
+
+
+@pytest.mark.parametrize("guard", ["true", "null"], ids=["default", "values of 0.3.0"])
+def test_only_the_jobs_of_the_chart_replace_pods(guard: str) -> None:
+    made = objects_of_chart("--set", f"guardUpgrades={guard}")
+    (nodes,) = (each["spec"] for each in made if each["kind"] == "StatefulSet")
+    assert nodes["updateStrategy"] == {"type": "OnDelete"}
+    (node,) = nodes["template"]["spec"]["containers"]
+    phases = []
+    for job in (each for each in made if each["kind"] == "Job"):
+        pod = job["spec"]["template"]
+        (container,) = pod["spec"]["containers"]
+        assert (container["image"], container["env"]) == (node["image"], node["env"])
+        assert not nodes["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+        given = rollout.make_context("rollout", container["command"][3:]).params
+        assert (given["name"], given["nodes"]) == ("store", nodes["replicas"])
+        phases.append((given["phase"], job["metadata"]["annotations"]["helm.sh/hook"]))
+    assert sorted(phases) == [(p, f"{p}-upgrade,{p}-rollback") for p in ("post", "pre")]
+
+
+def test_the_chart_can_do_without_jobs_and_roles() -> None:
+    made = objects_of_chart("--set", "guardUpgrades=false")
+    assert {each["kind"] for each in made} == {"PodDisruptionBudget", "Service", "StatefulSet"}
+    assert not any("updateStrategy" in each["spec"] for each in made)
 
 
 def test_prometheus_takes_the_rules_and_the_queries_of_the_dashboard(tmp_path: Path) -> None:

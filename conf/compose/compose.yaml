@@ -1,5 +1,6 @@
-# One node on each of several machines, with TLS and keys. docs/INSTALL.md has the steps.
+# One node on each of several machines, with TLS and keys. docs/CONTAINERS.md has the steps.
 # Each machine has this file, and beside it a file `.env` like env.example.
+# To upgrade, run ./upgrade.sh on one machine after the other.
 
 name: dynamo
 
@@ -7,8 +8,10 @@ services:
   node:
     build: ../..
     image: dynamo-node
+    # An image of this name in a registry is somebody else's.
+    pull_policy: never
     restart: unless-stopped
-    stop_grace_period: 30s
+    stop_grace_period: 5m
     # Gossip uses UDP, and needs the true addresses of the other machines.
     network_mode: host
     ulimits: {nofile: 65536}
@@ -25,6 +28,9 @@ services:
       DYNAMO_ADMIN_TOKEN: ${ADMIN_TOKEN:?give all machines the same admin token in .env}
       DYNAMO_METRICS_TOKEN: ${METRICS_TOKEN:-}
       DYNAMO_ACCESS: keys
+      # With these two, the command `dynamo` in the container can ask the other nodes too.
+      DYNAMO_NODE: https://127.0.0.1:8001
+      DYNAMO_CA: /data/secrets/ca.pem
     volumes: ["data:/data"]
 
 volumes: {data: {}}

@@ -10,11 +10,11 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from http.client import HTTPException
 from typing import Any
 
-from dynamo.cli.failure import BAD, WARN, Failure
-from dynamo.cli.node_client import NodeClient
+from dynamo.cli.failure import BAD, NOT_ALLOWED, WARN, Failure
+from dynamo.cli.node_client import NodeAnswer, NodeClient
 from dynamo.cli.session import Session
 from dynamo.cli.threads import work_on
-from dynamo.cli.words import epoch, names, plural, span
+from dynamo.cli.words import epoch, names, plural, printable, span
 
 Json = Mapping[str, Any]
 
@@ -136,6 +136,37 @@ def _missing_processes(member: Json) -> list[str]:
 def belongs(member: Json) -> bool:
     """Return False if the member has left the ring, or was stopped before it joined."""
     return bool(member["liveness"] != "left" or member.get("partitions"))
+
+
+def look_at_cluster(session: Session, delivered: set[str]) -> tuple[NodeAnswer | None, str]:
+    """Return the state of the cluster, and what it waits for, or "" if all is well.
+
+    `delivered` has the processes that have had no hints since all members were there. In a busy
+    cluster there are always some new hints, because an answer was late. Nobody needs to wait for
+    them.
+    """
+    try:
+        # A new client does not insist if no node answers.
+        answer = session.client().cluster()
+        cluster = answer.json()
+    except Failure as failure:
+        if failure.exit_code == NOT_ALLOWED:
+            raise  # Time does not change that.
+        return None, failure.message
+    processes = [process for member in cluster["members"] for process in processes_of(member)]
+    if any(process["liveness"] != "alive" for process in processes):
+        delivered.clear()
+    else:
+        delivered.update(process["name"] for process in processes if not process["hints"])
+    found = unfinished_work(cluster, delivered)
+    if found:
+        return answer, printable(" ".join(found))
+    for member in cluster["members"]:
+        if belongs(member):
+            why = why_not_ready(session.client_of(member["api"], MEMBER_ANSWER_S))
+            if why:
+                return answer, printable(f"{member['name']} is not ready. {why}")
+    return answer, ""
 
 
 def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:

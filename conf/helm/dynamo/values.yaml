@@ -1,6 +1,7 @@
-# docs/INSTALL.md has the steps.
+# docs/CONTAINERS.md has the steps.
 
 # No registry has the image. Build it from the Dockerfile, and push it to a registry of yours.
+# Give each build a tag of its own, or an upgrade sees no change.
 image: dynamo-node:latest
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -29,8 +30,12 @@ oneNodePerMachine: true
 nodeSelector: {}
 tolerations: []
 
-# Processes of each node, or auto for one on each core within its limit. Each needs about 100 MiB more
-# memory (docs/OPERATING.md).
+# A job replaces a pod only while all other nodes are well. False leaves that to Kubernetes, which may
+# stop a second node, but needs neither hooks nor the right to make a Role.
+guardUpgrades: true
+
+# Processes of each node. Each needs about 100 MiB more memory (docs/OPERATING.md). With auto, set
+# resources.limits: it takes as many as their cpu and memory allow, or else all cores of the machine.
 processes: 1
 
 resources:

@@ -20,3 +20,66 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- $own := list .Release.Name $short (print $short ".svc") (print $short ".svc.cluster.local") -}}
 {{ concat $own .Values.hostNames | join "," }}
 {{- end }}
+
+{{/* With --reuse-values, a release of an earlier chart lacks this value. */}}
+{{- define "dynamo.isGuarded" -}}
+{{ if ne (toString .Values.guardUpgrades) "false" }}true{{ end }}
+{{- end }}
+
+{{/* The parts of a pod and of its container that the nodes and the jobs of an upgrade share. */}}
+{{- define "dynamo.pod" -}}
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "dynamo.container" -}}
+image: {{ .Values.image | quote }}
+imagePullPolicy: {{ .Values.imagePullPolicy }}
+env:
+  - name: DYNAMO_NAME
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  {{- range $key, $port := dict "API" 8001 "S3" 9001 "CLUSTER" 7001 }}
+  - name: DYNAMO_ADVERTISE_{{ $key }}
+    value: $(DYNAMO_NAME).{{ include "dynamo.domain" $ }}:{{ $port }}
+  {{- end }}
+  - name: DYNAMO_ADVERTISE_NAMES
+    value: {{ include "dynamo.hostNames" . | quote }}
+  - name: DYNAMO_JOIN
+    value: {{ include "dynamo.seeds" . | quote }}
+  - name: DYNAMO_CLUSTER_NAME
+    value: {{ .Values.clusterName | default .Release.Name | quote }}
+  {{- if ne (toString (.Values.processes | default 1)) "1" }}
+  - name: DYNAMO_NODE_PROCESSES
+    value: {{ .Values.processes | quote }}
+  {{- end }}
+  - name: DYNAMO_ACCESS
+    value: keys
+  # With these two, the command `dynamo` in a pod can ask the other nodes too.
+  - name: DYNAMO_NODE
+    value: https://127.0.0.1:8001
+  - name: DYNAMO_CA
+    value: /data/secrets/ca.pem
+  {{- $secret := quote .Values.secretName }}
+  - name: DYNAMO_CLUSTER_SECRET
+    valueFrom: {secretKeyRef: {name: {{ $secret }}, key: cluster-secret}}
+  - name: DYNAMO_ADMIN_TOKEN
+    valueFrom: {secretKeyRef: {name: {{ $secret }}, key: admin-token}}
+  - name: DYNAMO_METRICS_TOKEN
+    valueFrom: {secretKeyRef: {name: {{ $secret }}, key: metrics-token, optional: true}}
+  {{- range $name, $value := .Values.settings }}
+  - name: {{ $name }}
+    value: {{ quote $value }}
+  {{- end }}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+{{- end }}

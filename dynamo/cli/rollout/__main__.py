@@ -1,0 +1,67 @@
+"""Runs a hook of the Helm chart, in a pod that has the image and the settings of the new nodes."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from http.client import HTTPSConnection
+from pathlib import Path
+
+import click
+
+from dynamo.cli.failure import Failure
+from dynamo.cli.login import Login
+from dynamo.cli.node_client import ANSWER_S
+from dynamo.cli.rollout.kubernetes import StatefulSet
+from dynamo.cli.rollout.steps import Rollout
+from dynamo.cli.session import Session
+from dynamo.config import ConfigError, load
+from dynamo.wire.client_certificates import client_authorities
+
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+
+
+@click.command()
+@click.argument("phase", type=click.Choice(["pre", "post"]))
+@click.option("--conf", required=True, help="The configuration file of the image.")
+@click.option("--name", required=True, help="The name of the StatefulSet.")
+@click.option("--domain", required=True, help="What follows a pod's name in its host name.")
+@click.option("--nodes", required=True, type=int, help="The number of nodes after the upgrade.")
+def command(phase: str, conf: str, name: str, domain: str, nodes: int) -> None:
+    """Check an upgrade before it changes anything (pre), or replace the pods (post)."""
+    try:
+        config = load(conf, host_name=name, environ=os.environ)
+    except ConfigError as error:
+        raise Failure(f"A node would not start with the new settings: {error}") from None
+    cluster = config.cluster
+    authorities = client_authorities(cluster.secrets, cluster.name).decode()
+
+    def session_of(pod: str) -> Session:
+        session = Session()
+        url = f"https://{pod}.{domain}:{config.listen.api.port}"
+        session.login = Login(url, admin_token=cluster.admin_token or "", ca=authorities)
+        session.nodes.is_quiet = True
+        return session
+
+    rollout = Rollout(_find_set(name), session_of, Session().timing)
+    if phase == "pre":
+        rollout.prepare(nodes)
+    else:
+        rollout.replace_pods()
+
+
+def _find_set(name: str) -> StatefulSet:
+    host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+    context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+    # From Python 3.13 on, the default refuses the authorities of many older clusters.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return StatefulSet(
+        name,
+        (ACCOUNT / "namespace").read_text(),
+        lambda: HTTPSConnection(host, port, timeout=ANSWER_S, context=context),
+        (ACCOUNT / "token").read_text,
+    )
+
+
+if __name__ == "__main__":
+    command()

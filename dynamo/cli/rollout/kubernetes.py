@@ -1,0 +1,114 @@
+"""The few requests to the API of Kubernetes that an upgrade needs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from http.client import HTTPConnection, HTTPException
+from typing import Any, NamedTuple
+
+from dynamo.cli.failure import NOT_ALLOWED, TRY_LATER, Failure
+from dynamo.cli.node_client import read_all
+from dynamo.cli.words import printable
+
+
+class Pod(NamedTuple):
+    """The pod of a node. One that does not exist has only its name."""
+
+    name: str
+    uid: str = ""
+    is_outdated: bool = False
+    """True if it was made from an earlier template, and is not being deleted."""
+
+    is_running: bool = False
+    """True if its container runs."""
+
+    is_ready: bool = False
+    """True if it gets clients."""
+
+
+class StatefulSet(NamedTuple):
+    """The pods of a cluster. Requests raise `Failure`, with `TRY_LATER` if time may help."""
+
+    name: str
+    namespace: str
+    connect: Callable[[], HTTPConnection]
+    read_token: Callable[[], str]
+    """Returns the token of the service account, which Kubernetes renews."""
+
+    def pods(self) -> list[Pod]:
+        """Return the pods that the set should have, in their order. Without a set it has none."""
+        found = self._ask("GET", self._path)
+        if found is None:
+            return []
+        if found["status"].get("observedGeneration", 0) < found["metadata"]["generation"]:
+            raise Failure("Kubernetes has not yet looked at the new settings.", TRY_LATER)
+        names = (f"{self.name}-{number}" for number in range(found["spec"]["replicas"]))
+        return [self._pod(name, found["status"]["updateRevision"]) for name in names]
+
+    def drop_rolling_update(self) -> None:
+        """Remove the defaults of RollingUpdate, beside which Kubernetes refuses OnDelete.
+
+        Helm 4 cannot remove a field that it has not set.
+        """
+        self._ask("PATCH", self._path, {"spec": {"updateStrategy": {"rollingUpdate": None}}})
+
+    def remove(self, pod: Pod) -> None:
+        """Stop a pod, so that the set makes a new one.
+
+        One that gets clients is evicted. The disruption budget then keeps this and the drain of a
+        machine from stopping a pod each.
+        """
+        path, options = self._path_of(pod.name), {"preconditions": {"uid": pod.uid}}
+        if pod.is_ready:
+            kind = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
+            self._ask("POST", f"{path}/eviction", {**kind, "deleteOptions": options})
+        else:
+            self._ask("DELETE", path, options)
+
+    @property
+    def _path(self) -> str:
+        return f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.name}"
+
+    def _path_of(self, pod: str) -> str:
+        return f"/api/v1/namespaces/{self.namespace}/pods/{pod}"
+
+    def _pod(self, name: str, revision: str) -> Pod:
+        found = self._ask("GET", self._path_of(name))
+        if found is None or found["metadata"].get("deletionTimestamp"):
+            return Pod(name)
+        about, status = found["metadata"], found["status"]
+        states = {each["name"]: each["state"] for each in status.get("containerStatuses", ())}
+        conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
+        return Pod(
+            name,
+            about["uid"],
+            is_outdated=about["labels"].get("controller-revision-hash") != revision,
+            is_running="running" in states.get("node", ()),
+            is_ready=conditions.get("Ready") == "True",
+        )
+
+    def _ask(self, method: str, path: str, body: object = None) -> Any:
+        """Return the JSON of the answer, or None if the object does not exist."""
+        kind = "merge-patch+json" if method == "PATCH" else "json"
+        connection = self.connect()
+        try:
+            token = self.read_token()
+            headers = {"Authorization": f"Bearer {token}", "Content-Type": f"application/{kind}"}
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            answer = read_all(connection.getresponse())
+            told = json.loads(answer.body)
+        except (OSError, HTTPException, ValueError) as error:
+            raise Failure(f"The API of Kubernetes does not answer ({error}).", TRY_LATER) from None
+        finally:
+            connection.close()
+        if answer.status < 300 or answer.status == 404:
+            return told if answer.status < 300 else None
+        why = printable(str(told.get("message", answer.status))).removesuffix(".")
+        if answer.status in (401, 403):
+            raise Failure(
+                f"Kubernetes refuses this job ({why}). Helm takes its rights away when it stops "
+                "waiting. To go on, run `helm upgrade` again, with a longer --timeout.",
+                NOT_ALLOWED,
+            )
+        raise Failure(f"Kubernetes says: {why}.", TRY_LATER)

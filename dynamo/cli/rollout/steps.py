@@ -1,0 +1,157 @@
+"""The steps of an upgrade in Kubernetes, and the rule for which pod may stop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import click
+
+from dynamo.cli.failure import NOT_ALLOWED, TRY_LATER, Failure
+from dynamo.cli.health import Json, belongs, look_at_cluster
+from dynamo.cli.node_client import Timing
+from dynamo.cli.rollout.kubernetes import Pod, StatefulSet
+from dynamo.cli.session import Session
+from dynamo.cli.words import names, span
+
+POLL_S = 2.0
+NEWS_S = 10.0
+"""Shortest time between two lines about one wait."""
+
+PATIENCE_S = 3600.0
+"""Longest wait for one step."""
+
+CHECK_S = 60.0
+"""Longest time for the checks before an upgrade."""
+
+AWAY = ("dead", "left")
+
+
+class ClusterLook(NamedTuple):
+    """The cluster as one of its nodes sees it."""
+
+    members: Sequence[Json] | None
+    """None if no node has answered."""
+
+    waits_for: str
+    """The reason why not all is well, or ""."""
+
+
+def choose_pod(pods: Sequence[Pod], view: ClusterLook) -> Pod | None:
+    """Return the outdated pod that may stop now, if there is one.
+
+    A node that is away already may always be replaced, and that may be what mends it. A pod that is
+    only not ready may still serve the others, so they have to say that it is away.
+    """
+    outdated = [pod for pod in reversed(pods) if pod.is_outdated]
+    there = {member["name"] for member in view.members or () if member["liveness"] not in AWAY}
+    for pod in outdated:
+        is_missed = view.members is not None and pod.name not in there
+        if not pod.is_running or (is_missed and not pod.is_ready):
+            return pod
+    return outdated[0] if outdated and not why_not_well(pods, view) else None
+
+
+def why_not_well(pods: Sequence[Pod], view: ClusterLook) -> str:
+    """Return why no further node may stop, or "" if one may."""
+    absent = [pod.name for pod in pods if not pod.is_ready]
+    if absent and not view.waits_for:
+        return f"{names(absent)} {'is' if len(absent) == 1 else 'are'} not ready."
+    return view.waits_for
+
+
+class Rollout:
+    """An upgrade. `session_of` returns a session with the node in the pod of that name."""
+
+    def __init__(
+        self, pods: StatefulSet, session_of: Callable[[str], Session], timing: Timing
+    ) -> None:
+        self._set, self._session_of, self._timing = pods, session_of, timing
+        self._delivered: set[str] = set()
+        self._has_replaced = False
+
+    def prepare(self, nodes: int) -> None:
+        """Raise `Failure` if going down to so many nodes would stop a member of the ring."""
+
+        def check() -> None:
+            pods = self._set.pods()
+            if pods[nodes:]:
+                self._refuse_to_stop_members(pods, nodes)
+            self._set.drop_rolling_update()
+
+        self._retry(check, CHECK_S, "The upgrade does not begin, and nothing was changed.")
+
+    def replace_pods(self) -> None:
+        """Replace all outdated pods, and return when all nodes are well after the last."""
+        gives_up = (
+            f"The upgrade has waited for {span(PATIENCE_S)}, and stops no further node. Old and "
+            "new nodes work together. When `dynamo wait` succeeds, run `helm upgrade` again."
+        )
+        while self._retry(self._replace_next, PATIENCE_S, gives_up):
+            self._has_replaced = True
+            self._delivered.clear()
+        click.echo("All nodes are well." if self._has_replaced else "No pod has to be replaced.")
+
+    def _refuse_to_stop_members(self, pods: Sequence[Pod], nodes: int) -> None:
+        view = self._look(pods)
+        if view.members is None:
+            raise Failure(
+                f"Going from {len(pods)} nodes to {nodes} needs a node that says who has left the "
+                f"ring. {view.waits_for}",
+                TRY_LATER,
+            )
+        members = {member["name"] for member in view.members if belongs(member)}
+        if needed := [pod.name for pod in pods[nodes:] if pod.name in members]:
+            raise Failure(
+                f"With nodes={nodes} this upgrade would stop {names(needed)} for good, while the "
+                f"ring has files there. Nothing was changed. Give --set nodes={len(pods)}, or "
+                f"first run `dynamo ring leave {needed[-1]}`."
+            )
+
+    def _replace_next(self) -> bool:
+        """Stop an outdated pod. Return False if none is left, and all is well."""
+        pods = self._set.pods()
+        is_done = not any(pod.is_outdated for pod in pods)
+        if is_done and not self._has_replaced:
+            return False
+        view = self._look(pods)
+        if (pod := choose_pod(pods, view)) is not None:
+            self._set.remove(pod)
+            click.echo(f"Replacing {pod.name}.")
+            return True
+        if why := why_not_well(pods, view):
+            raise Failure(why, TRY_LATER)
+        return False
+
+    def _look(self, pods: Sequence[Pod]) -> ClusterLook:
+        why = "No pod is ready."
+        for pod in (pod for pod in pods if pod.is_ready):
+            try:
+                answer, why = look_at_cluster(self._session_of(pod.name), self._delivered)
+            except Failure as failure:
+                if failure.exit_code != NOT_ALLOWED:
+                    raise
+                why = (
+                    "No node takes the admin-token of the Secret. If that is new, run `dynamo "
+                    "wait` in a pod, and then delete that pod. The upgrade goes on from there."
+                )
+                continue
+            if answer is not None:
+                return ClusterLook(answer.json()["members"], why)
+        return ClusterLook(None, why)
+
+    def _retry(self, step: Callable[[], bool | None], seconds: float, gives_up: str) -> bool | None:
+        """Run a step again while it raises `TRY_LATER`, and print the reasons."""
+        until, told, tell_at = self._timing.now() + seconds, "", self._timing.now()
+        while True:
+            try:
+                return step()
+            except Failure as failure:
+                if failure.exit_code != TRY_LATER:
+                    raise
+                if self._timing.now() >= until:
+                    raise Failure(f"{failure.message} {gives_up}") from None
+                if failure.message != told and self._timing.now() >= tell_at:
+                    told, tell_at = failure.message, self._timing.now() + NEWS_S
+                    click.echo(f"Waiting. {told}")
+            self._timing.sleep(POLL_S)
