@@ -19,13 +19,13 @@ from msgspec import UNSET, UnsetType
 from dynamo.api.browser_guard import require_json
 from dynamo.api.json_body import decode_body
 from dynamo.api.object_response import (
-    ANY_CONTENT,
     COORDINATOR,
     FOUND,
     NODES,
     READ_ERRORS,
     READ_HEADERS,
     UNTYPED,
+    Binary,
     Headers,
     context_token,
     describe_content,
@@ -348,7 +348,7 @@ class ObjectsApi:
         "Files",
         query=WRITE_OPTIONS,
         headers={**CONTEXT_HEADERS, **RETRY, **FILE_HEADERS},
-        body=ANY_CONTENT,
+        body={UNTYPED: Binary},
         answers={200: Returned(_StoredFile, headers={**VERSION_TAG, **NODES})},
         errors=(NoSuchFile, *_WRITE_ERRORS, BucketFull),
     )
@@ -356,7 +356,7 @@ class ObjectsApi:
         """Store a file.
 
         Without a context or a condition, it replaces the versions that the coordinating node knows.
-        Content-Type and each header `X-Dynamo-Meta-NAME` are stored with the file.
+        The body may have any type. Content-Type and each `X-Dynamo-Meta-NAME` are stored with it.
         """
         name, path = decode_bucket(bucket), decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))

@@ -23,13 +23,14 @@ const PAGES = {
   keys: () => import("./keys_page.js"),
   activity: () => import("./activity_page.js"),
   where: () => import("./where_page.js"),
+  api: () => import("./api_page.js"),
   login: () => import("./login_page.js"),
 };
 /** The entries of the menu, for each kind of visitor. */
 const MENU = {
-  everybody: [["", "Cluster"], ["files", "Files"], ["activity", "Activity"]],
-  admin: [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"]],
-  key: [["files", "Files"]],
+  everybody: [["", "Cluster"], ["files", "Files"], ["activity", "Activity"], ["api", "API"]],
+  admin: [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["api", "API"]],
+  key: [["files", "Files"], ["api", "API"]],
   nobody: [],
 };
 /** Pages about files. Those who may not see the cluster may still see these. */
@@ -69,7 +70,7 @@ async function load(name) {
 function pageToShow() {
   const [asked, ...path] = parts();
   const name = Object.hasOwn(PAGES, asked) && asked !== "login" ? asked : "";
-  if (seesCluster()) return [name, path];
+  if (seesCluster() || name === "api") return [name, path];
   if (session.client === "key") return OF_FILES.includes(name) ? [name, path] : ["files", []];
   return name === "files" && isPublic(path[0]) ? [name, path] : ["login", []];
 }

@@ -20,6 +20,7 @@ export function show() {
     ${tokenField()}
     ${error ? html`<p class="notice bad" role="alert">${error}</p>` : nothing}
     <button class="main" aria-disabled=${form.isBusy}>${form.isBusy ? "Logging in…" : "Log in"}</button>
+    <p class="dim">For programs: <a href="#/api">the API</a></p>
   </form>`;
 }
 

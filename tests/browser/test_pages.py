@@ -16,9 +16,10 @@ PAGES = {
     "where/photos/harbour.jpg": "3.4 MB",
     "files/photos/": "harbour.jpg",
     "keys/DK1": "reads photos, writes photos/2026/, makes buckets",
+    "api/put_bucket": "Of concurrent versions, keep all or only the newest.",
     "login": "An access key opens files",
 }
-VISITORS = {"keys/DK1": "admin", "login": "nobody"}
+VISITORS = {"keys/DK1": "admin", "api/put_bucket": "nobody", "login": "nobody"}
 """The visitors of pages that are not for everybody."""
 
 LAST_BUTTON_IS_FREE = """(button => {

@@ -130,7 +130,7 @@ async def test_a_key_opens_its_files_and_nothing_else(node: Cluster, browser: Br
     page = browser.open(f"{node['n1'].url}/#/files/album/a.svg")
     log_in(page, key_id, secret)
     page.wait("document.querySelector('.preview')?.naturalWidth === 40", SOON_S)
-    assert page.js("[...document.querySelectorAll('header nav a')].length") == 1
+    assert page.text("header nav").split() == ["Files", "API"]
     assert not page.js(
         "[...document.querySelectorAll('button')].some(b => /Upload/.test(b.innerText))"
     )

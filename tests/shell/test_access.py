@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import base64
-from importlib import import_module
-from pkgutil import walk_packages
 from typing import Any
 
 import pytest
 from twisted.internet.task import Clock
 
-import dynamo.api
 from dynamo.api.access.access_api import AccessApi
 from dynamo.api.access.credentials import Credentials
 from dynamo.api.access.gate import Gate
 from dynamo.api.access.keys_api import KeysApi
-from dynamo.api.peer_api import PeerApi
-from dynamo.api.s3.s3_api import S3Api
 from dynamo.api.server.errors import Answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import AccessCheck, ApiRoutes, Audit, Site, site
@@ -29,20 +24,7 @@ from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket, NoSuchKey
 from dynamo.storage.state.node_state import BucketTable
 from dynamo.wire.peer_messages import BucketClaimReply
 from tests.support.http import Client
-
-OTHER_PORTS = (PeerApi, S3Api)
-
-
-def find_apis() -> list[Any]:
-    """Return every class with routes of the API port."""
-    found = {
-        name: api
-        for module in walk_packages(dynamo.api.__path__, "dynamo.api.")
-        for name, api in vars(import_module(module.name)).items()
-        if isinstance(api, type) and "app" in vars(api) and api not in OTHER_PORTS
-    }
-    return [found[name] for name in sorted(found)]
-
+from tests.support.routes import find_apis
 
 APIS = find_apis()
 CLIENTS = (

@@ -18,7 +18,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import msgspec
 
 from dynamo.api.console_api import load_files, read_files
+from dynamo.api.openapi.document import build_document
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.routes import find_apis
 
 JSON = "application/json"
 BUCKETS = {
@@ -163,6 +165,8 @@ class Handler(BaseHTTPRequestHandler):
                 ]
                 load = {"per_second": 25.0, "done": 8204, "failed": cluster.failed}
                 return {"nodes": nodes, "load": load, "can_add": True}
+            case ["openapi.json"]:
+                return build_document(api.app for api in find_apis())
             case ["healthz"]:
                 return {"status": "up", "node": cluster.me}
         return None

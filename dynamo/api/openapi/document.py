@@ -14,6 +14,7 @@ from werkzeug.routing import Rule
 from dynamo import __version__
 from dynamo.api.access.route_rights import FOR_BROWSERS, need_of
 from dynamo.api.error_json import FailureJson, ProblemDocument
+from dynamo.api.object_response import UNTYPED
 from dynamo.api.openapi.operation import (
     Body,
     Named,
@@ -155,7 +156,8 @@ class _Builder:
 
     def _request_body(self, body: Body) -> dict[str, Any]:
         if isinstance(body, Mapping):
-            return {"required": "*/*" not in body, "content": self._content(body)}
+            # A file may be empty.
+            return {"required": UNTYPED not in body, "content": self._content(body)}
         # An empty body has all defaults.
         is_required = any(field.required for field in structs.fields(body))
         content = {JSON.decode(): {"schema": self.schemas.of_request(body)}}
@@ -212,10 +214,18 @@ def _explain(
     for error in errors:
         if isinstance(error, type):
             status = next(STATUSES[kind] for kind in error.__mro__ if kind in STATUSES)
-            codes.setdefault(status, []).append(f"`{error.code}`.")
+            codes.setdefault(status, []).append(_name_and_meaning(error))
         else:
             codes.setdefault(status_of(error) or 500, []).append(f"`{error.code}`: {error}")
-    return {status: " ".join([common.get(status, ""), *codes[status]]).strip() for status in codes}
+    return {
+        status: "\n\n".join(filter(None, [common.get(status), *codes[status]])) for status in codes
+    }
+
+
+def _name_and_meaning(error: type[DynamoError]) -> str:
+    """Return the code, and the docstring's first sentence. Further ones are about attributes."""
+    meaning = re.split(r"\.(?:\s|$)", for_clients(error.__doc__))[0]
+    return f"`{error.code}`: {meaning}." if meaning else f"`{error.code}`"
 
 
 def _without_empty(fields: Mapping[str, Any]) -> dict[str, Any]:

@@ -138,7 +138,7 @@ def _allow_text(field: Schema, kind: types.Type) -> None:
     if "anyOf" not in field:
         own = [name for name in field if name not in ("description", "default")]
         field["anyOf"] = [{name: field.pop(name) for name in own}]
-    field["anyOf"].append({"type": "string", "description": text})
+    field["anyOf"].append({"type": "string", "description": text, "x-in-quotes": True})
 
 
 def _tidy(part: Any, names: dict[str, str]) -> Any:
