@@ -65,6 +65,8 @@ setup(
             # The example that makes thumbnails needs it.
             "pillow>=10",
             "ruff>=0.8",
+            # The README's example for S3 needs it.
+            "boto3>=1.36",
             # It checks a node against `/openapi.json`. Other versions send other requests.
             "schemathesis>=4.32.5,<4.33",
             # It builds the package that a test installs.

@@ -41,7 +41,7 @@ from dynamo.api.object_response import (
 from dynamo.api.openapi.operation import Returned, about, describe
 from dynamo.api.parameters import CONTENT_TYPE_CHARS_MAX, RETRY, BucketName, FileName, read_attempt
 from dynamo.api.reading.metadata import CONTENT_ENCODING
-from dynamo.api.server.errors import JSON, Answer, json_answer
+from dynamo.api.server.errors import JSON, Answer
 from dynamo.api.server.request import AuditNote, Request
 from dynamo.api.server.request_body import BufferedBody
 from dynamo.api.server.site import ApiRoutes
@@ -193,7 +193,7 @@ class FormsApi:
         node, _ = await self._coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer(_Success("Success", host_of(node)))
+        return _answer(_Success("Success", host_of(node)))
 
     @app.route("/delete/bucket/", methods=["POST"])
     @describe(
@@ -211,7 +211,7 @@ class FormsApi:
         node, _ = await self._coordinator.delete_bucket(
             name, attempt=read_attempt(request), left=request.has_client_left
         )
-        return json_answer(_Success("Success", host_of(node)))
+        return _answer(_Success("Success", host_of(node)))
 
     @app.route("/create/file/", methods=["POST"])
     @describe(
@@ -263,7 +263,7 @@ class FormsApi:
             attempt=read_attempt(request),
             left=request.has_client_left,
         )
-        return json_answer(_Success("Success", host_of(written.coordinator)))
+        return _answer(_Success("Success", host_of(written.coordinator)))
 
     @app.route("/read/file/", methods=["POST"])
     @describe(
@@ -288,7 +288,7 @@ class FormsApi:
             context=context_token(self._coordinator, found),
             vector_clocks=_vector_clocks(found.clocks),
         )
-        return json_answer(content)
+        return _answer(content)
 
     @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
     @describe(
@@ -327,7 +327,7 @@ class FormsApi:
     @describe("Forms", answers={200: Returned(_MEMBERS, "The state of each node, by name.")})
     async def get_status(self, request: Request) -> Answer:
         """List the nodes, and say which are up."""
-        return json_answer(dict(self._status()))
+        return _answer(dict(self._status()))
 
     async def _store(self, request: Request, expect: Literal["absent", "present"]) -> Answer:
         """Store the file of a form. `expect` says if the file must be new or must exist."""
@@ -342,7 +342,7 @@ class FormsApi:
         with ExitStack() as scope:
             written = await self._write_form(request, form, expect, scope)
         clocks = _vector_clocks(written.clocks)
-        return json_answer(_Written("Success", host_of(written.coordinator), clocks))
+        return _answer(_Written("Success", host_of(written.coordinator), clocks))
 
     async def _write_form(
         self, request: Request, form: Form, expect: Literal["absent", "present"], scope: ExitStack
@@ -469,6 +469,11 @@ async def _add_plain_field(fields: dict[str, bytes], part: FormPart) -> None:
 def _can_write(fields: Fields, expect: str) -> bool:
     """Return True if the write can begin, because no later field of the form can change it."""
     return "name" in fields and "bucket" in fields and (expect == "absent" or "context" in fields)
+
+
+def _answer(content: object) -> Answer:
+    """Return JSON on a line of its own, because people read these answers in a terminal."""
+    return Answer(200, [(b"Content-Type", JSON)], msgspec.json.encode(content) + b"\n")
 
 
 def _upload(request: Request, part: FormPart, body: ByteSource) -> Upload:

@@ -48,7 +48,8 @@ BucketName = Annotated[
 FileName = Annotated[
     str,
     Meta(
-        description="The name of a file: at most 1024 bytes. It may have slashes.",
+        description="The name of a file: at most 1024 bytes. It may have slashes. In a path, most "
+        "clients take the names `.` and `..` for folders, so use the forms for these.",
         max_length=KEY_BYTES_MAX,
         min_length=1,
         pattern=r"^[^\x00]+$",
@@ -92,7 +93,8 @@ UNCHANGED = Returned(None, "The client has this content already.", VERSION_TAG)
 
 _DEFAULTS = RequestOptions()
 _NUMBER = re.compile(r"[0-9]{1,9}", re.ASCII)
-DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?", re.ASCII)
+SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?([eE]-[0-9]{1,3})?")
+"""Seconds as programs print them, also `0.30000000000000004` and `1e-05`."""
 _CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"if")
 
 
@@ -233,7 +235,7 @@ def _timeout(given: Mapping[str, str]) -> float | None:
     text = given.get("timeout")
     if text is None:
         return None
-    seconds = float(text) if DECIMAL.fullmatch(text) else math.nan
+    seconds = float(text) if SECONDS.fullmatch(text) else math.nan
     if not 0 < seconds <= TIMEOUT_SECONDS_MAX:
         raise _bad(f"timeout must be a number of seconds above 0, at most {TIMEOUT_SECONDS_MAX}.")
     return seconds

@@ -6,6 +6,7 @@ happens outside the reactor's thread, for one plan at a time.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from math import inf
 from typing import Any, Literal
@@ -16,7 +17,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.api.json_body import read_json
 from dynamo.api.openapi.operation import Named, about, describe
-from dynamo.api.parameters import DECIMAL, read_count, read_query
+from dynamo.api.parameters import read_count, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
@@ -48,6 +49,7 @@ MOVES_LISTED_MAX = 2**20 * 16
 NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
 """A joining node that no member knows yet, with the default zone and weight."""
 
+_DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?")
 
 PARAMETERS: Named = {
     "join": about(str, "The name of a node that would join.", min_length=1),
@@ -364,7 +366,7 @@ def read_change(given: Mapping[str, str]) -> RingChange:
 
 
 def _weight(text: str) -> float:
-    weight = float(text) if DECIMAL.fullmatch(text) else 0.0
+    weight = float(text) if _DECIMAL.fullmatch(text) else 0.0
     if not weight:
         raise _bad("weight must be a number above 0, such as 1.5.")
     return weight

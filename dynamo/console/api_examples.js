@@ -13,7 +13,8 @@ export function curlLine({method, path, requestBody, security}) {
   const body = bodyOptions(requestBody?.content ?? {});
   const isImplied = body[0]?.startsWith("-T") || (method === "POST" && body.length);
   const how = isImplied ? [] : METHODS[method] ?? [`-X ${method}`];
-  return ["curl", ...how, ...credential(security), quoted(address.href), ...body].join(" ");
+  const [first, more] = [["curl", ...how, quoted(address.href)].join(" "), [...credential(security), ...body]];
+  return [first, ...more].join(more.length > 1 ? " \\\n  " : " ");
 }
 
 function credential(security) {

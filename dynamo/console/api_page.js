@@ -5,6 +5,7 @@ import {curlLine} from "./api_examples.js";
 import {fieldsOf, prose, resolve, typeOf, useDocument, valueRow} from "./api_schemas.js";
 import {copyButton} from "./copy_button.js";
 import {redraw} from "./drawing.js";
+import {session} from "./session.js";
 
 export const title = "API";
 
@@ -50,7 +51,7 @@ export function show([name = ""]) {
       <a class="button" href="openapi.json" download>openapi.json</a></div>
     ${search ? nothing : html`<section class="card about">${prose(description.info.description)}</section>`}
     ${groups.map(([tag, own]) => html`<section class="card routes"><h2>${tag.name}</h2>
-      <p class="dim">${tag.description}</p>${own.map(route)}</section>`)}
+      <p class="dim">${prose(tag.description, true)}</p>${own.map(route)}</section>`)}
     ${found.length ? nothing : html`<p class="empty dim" role="status">No route has these words.</p>`}</div>`;
 }
 
@@ -115,7 +116,8 @@ function details(operation) {
 function whoMay(security) {
   const names = security.flatMap(Object.keys).flatMap(scheme => CREDENTIALS[scheme] ?? []);
   if (!names.length) return "It needs no credential.";
-  const needs = `With keys, it needs ${names.join(" or ")}`;
+  if (session.client === "everybody") return `This node asks for no credential. Others take ${names.join(" or ")}.`;
+  const needs = `It needs ${names.join(" or ")}`;
   return security.some(each => !Object.keys(each).length) ? `${needs} for all that is not public.` : `${needs}.`;
 }
 

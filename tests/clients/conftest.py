@@ -18,7 +18,7 @@ import pytest
 from tests.clients.s3_server import CA_VARIABLES, S3Server, find_installed, start_server, wait_for
 from tests.clients.usual_work import ODD_NAMES, Samples
 
-collect_ignore_glob = [] if find_spec("boto3") else ["test_*.py"]
+collect_ignore_glob = [] if find_spec("s3fs") else ["test_*.py"]
 
 LARGE_BYTES = 21 * 1024 * 1024
 """Clients upload a file of this size in several parts."""

@@ -398,6 +398,14 @@ def test_bad_options_are_refused(client: Client, coordinator: FakeCoordinator, q
     assert coordinator.calls == []
 
 
+@pytest.mark.parametrize("seconds", [0.1 + 0.2, 1e-05])
+def test_seconds_may_be_written_as_programs_print_them(
+    client: Client, coordinator: FakeCoordinator, seconds: float
+) -> None:
+    assert client.ask("PUT", f"{K}?timeout={seconds}", b"x").status == 200
+    assert coordinator.calls[-1][1].timeout == seconds
+
+
 def test_an_option_that_does_not_fit_the_method_is_refused(client: Client) -> None:
     assert problem(client.ask("GET", K + "?w=1")) == (400, "bad_parameter")
     assert problem(client.ask("PUT", K + "?version=n1.1", b"")) == (400, "bad_parameter")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Literal
 
 import attrs
@@ -12,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from dynamo.api.buckets.versions_api import bucket_name
 from dynamo.api.object_response import timestamp
 from dynamo.api.openapi.operation import Named, about, describe
-from dynamo.api.parameters import PAGE_LIMIT, PREFIX, Moment, read_count, read_query
+from dynamo.api.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
 from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
@@ -29,7 +28,6 @@ _PARAMETERS: Named = {
     **PREFIX,
     **PAGE_LIMIT,
 }
-_SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,20})?")
 
 
 class _Change(msgspec.Struct):
@@ -77,7 +75,7 @@ class ChangesApi:
             raise AccessDenied("access_denied", "The feed of a bucket needs an access key.")
         name, given = bucket_name(bucket), read_query(request, _PARAMETERS)
         wait, prefix = given.get("wait", "0"), check_prefix(given.get("prefix", ""))
-        if _SECONDS.fullmatch(wait) is None:
+        if SECONDS.fullmatch(wait) is None:
             raise BadRequest("bad_parameter", "wait must be a number of seconds, such as 30.")
         page = await self.feed.read(
             name,

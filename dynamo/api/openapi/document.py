@@ -35,9 +35,8 @@ INTRODUCTION = """A leaderless object store. Every node serves all of this, so a
 Files can be stored with HTML forms, or under `/v1`, which also has concurrent versions, quorums,
 conditions and listings. S3 has a port of its own, and is not described here.
 
-A node with `access: open` needs no credentials. Each path that takes GET also takes HEAD. Under
-`/v1`, an unknown query parameter or field is refused. Answers may get more fields in later
-releases.
+Each path that takes GET also takes HEAD. Under `/v1`, an unknown query parameter or field is
+refused. Answers may get more fields in later releases. `docs/API.md` in the source has examples.
 """
 
 TAGS: dict[Tag, str] = {
@@ -82,9 +81,9 @@ _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 _UNDESCRIBED = RouteDescription("Node", {200: Returned()}, {}, {}, {}, None, (), False)
 
 
-def build_document(apps: Iterable[Klein]) -> dict[str, Any]:
-    """Return the OpenAPI document with all routes of these apps."""
-    builder, paths = _Builder(), dict[str, dict[str, Any]]()
+def build_document(apps: Iterable[Klein], *, is_open: bool = False) -> dict[str, Any]:
+    """Return the OpenAPI document with all routes of these apps. `is_open`: nobody needs a key."""
+    builder, paths = _Builder(is_open), dict[str, dict[str, Any]]()
     for app in apps:
         for rule in _in_order(app):
             operations = builder.operations(rule, app.endpoints[rule.endpoint])
@@ -117,7 +116,8 @@ def _in_order(app: Klein) -> list[Rule]:
 class _Builder:
     """The operations of one document, and the components that they share."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_open: bool) -> None:
+        self._is_open = is_open
         self.schemas = Schemas()
         self.shared: dict[str, dict[str, Any]] = {}
 
@@ -137,7 +137,7 @@ class _Builder:
                 "requestBody": route.body and self._request_body(route.body),
                 "responses": self._responses(rule.rule, method, route),
             }
-            security = security_of(need_of(method.encode(), rule.rule))
+            security = security_of(need_of(method.encode(), rule.rule), self._is_open)
             yield method.lower(), {**_without_empty(operation), "security": security}
 
     def _parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:

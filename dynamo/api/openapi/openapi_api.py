@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -47,14 +48,14 @@ class OpenApi:
         """Get this description of the API."""
         async with self._building:
             if self._built is None:
-                self._built = await self._aside(self._build)
+                self._built = await self._aside(partial(self._build, not request.access.is_limited))
         etag, body = self._built
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
         if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) != "serve":
             return Answer(304, headers)
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 
-    def _build(self) -> tuple[str, bytes]:
+    def _build(self, is_open: bool) -> tuple[str, bytes]:
         """Return the ETag and the bytes of the document."""
-        body = msgspec.json.encode(build_document([*self._apps, OpenApi.app]))
+        body = msgspec.json.encode(build_document([*self._apps, OpenApi.app], is_open=is_open))
         return f'"{blake3(body).hexdigest(16)}"', body

@@ -19,9 +19,9 @@ REFERENCE = "#/components/schemas/"
 
 _JSON_WORDS = {"None": "null", "True": "true", "False": "false"}
 _AS_TEXT = {
-    "number": "The number in quotes.",
-    "boolean": "`true` or `false` in quotes.",
-    "unit": "The number in quotes, perhaps with a unit, as in `10GB` or `7d`.",
+    "number": {"description": "The number in quotes.", "pattern": "[0-9]"},
+    "boolean": {"description": "A truth in quotes.", "pattern": "^(true|false|yes|no|on|off|1|0)$"},
+    "unit": {"description": "A number with a unit, as in `10GB` or `7d`.", "pattern": "[0-9]"},
 }
 
 
@@ -117,8 +117,8 @@ def _fields_of(cls: type) -> tuple[types.Field, ...]:
     return info.fields
 
 
-def _text_in_place_of(kind: types.Type) -> str | None:
-    """Return the description of a text that `read_json` takes for this type, if it takes one."""
+def _text_in_place_of(kind: types.Type) -> dict[str, str] | None:
+    """Return the schema of a text that `read_json` takes for this type, if it takes one."""
     match kind:
         case types.Metadata(extra={"unit": _}):
             return _AS_TEXT["unit"]
@@ -138,7 +138,7 @@ def _allow_text(field: Schema, kind: types.Type) -> None:
     if "anyOf" not in field:
         own = [name for name in field if name not in ("description", "default")]
         field["anyOf"] = [{name: field.pop(name) for name in own}]
-    field["anyOf"].append({"type": "string", "description": text, "x-in-quotes": True})
+    field["anyOf"].append({"type": "string", **text, "x-in-quotes": True})
 
 
 def _tidy(part: Any, names: dict[str, str]) -> Any:

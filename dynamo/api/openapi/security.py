@@ -55,10 +55,11 @@ _ALLOWED: dict[str, tuple[str, ...]] = {
 }
 
 
-def security_of(need: Need) -> list[dict[str, list[str]]]:
+def security_of(need: Need, is_open: bool) -> list[dict[str, list[str]]]:
     """Return the credentials of which a client needs one. An empty entry stands for none.
 
     A public bucket, or the policy of a bucket, may let strangers do what others need a right for.
+    A node with `access: open` needs none. They are listed for the clients that are generated there.
     """
     if need in _ALLOWED:
         allowed = _ALLOWED[need]
@@ -66,4 +67,6 @@ def security_of(need: Need) -> list[dict[str, list[str]]]:
         allowed = (*_KEY, "adminToken", _NOBODY)
     else:
         allowed = (*_KEY, _NOBODY)
+    if is_open and allowed and _NOBODY not in allowed:
+        allowed = (*allowed, _NOBODY)
     return [{name: []} if name else {} for name in allowed]
