@@ -9,7 +9,7 @@ written back, and the file is read as in a strict bucket (`dynamo.coordinator.co
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -106,21 +106,37 @@ class Looker:
     def _find_in_copies(
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
     ) -> FileFinding | None:
-        """Return the finding if a majority of the owners has all that any copy knows."""
+        """Return the finding if all that any copy knows is no news, or on most owners."""
         sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
         merged = next(iter(sound.values()), FileRecords())
         equal = [name for name, records in sound.items() if records == merged]
         if len(equal) < len(sound):
             merged = merge_records([*sound.values()], latest=latest)
             equal = [name for name, records in sound.items() if records.has_same_versions(merged)]
-        is_majority = owners.majorities.is_met
-        if not is_majority({name for name in equal if copies[name].counts}):
-            return None
         version_id, version = merged.current(latest=latest) or ("", None)
         state = FileState(version_id, version, merged.last_stamp())
         witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
-        is_known = not self.is_late and self.page.is_known(state, witnesses, is_majority)
-        return FileFinding(None if is_known else state, copies)
+        quiet = {name for name in equal if copies[name].is_unchanged and copies[name].counts}
+        is_void = quiet >= set(owners.all_owners) and self.page.is_void(file, quiet)
+        if is_void or (equal and self._is_no_news(file, state, witnesses, owners)):
+            return FileFinding(None, copies)
+        is_majority = owners.majorities.is_met
+        if not is_majority({name for name in equal if copies[name].counts}):
+            return None
+        return FileFinding(state, copies)
+
+    def _is_no_news(
+        self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
+    ) -> bool:
+        """Return True if the reader has been told a state, or if the state is older than it."""
+
+        def suffice(names: Set[str]) -> bool:
+            # The owners by a new ring cannot have had the state before.
+            return any(len(group & names) >= needed for group, needed in owners.majorities.groups)
+
+        page = self.page
+        is_known = page.has_only_moved(file, state) or page.is_known(state, witnesses, suffice)
+        return is_known and not self.is_late
 
     async def _find_by_read(
         self,

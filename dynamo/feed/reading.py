@@ -156,6 +156,7 @@ class FeedReader:
             read=read,
             passing=frozenset(read if with_all else ()),
             is_first_pass=with_all,
+            skipped_ms=0 if with_all else min(each.now_ms for each in news.values()),
         )
 
     def _members(self) -> list[str]:
@@ -268,6 +269,7 @@ def _changes_of(
             wall_ms_of(state.stamp) or now_ms,
             order,
             is_minor,
+            page.unread_ms,
         )
         for order, (file, (state, is_minor)) in enumerate(page.reports.items(), first_order)
     )

@@ -38,6 +38,11 @@ class FeedResponder:
     _order: int = 0
     """The highest order that a look has named."""
 
+    _marked: tuple[int, int] = (0, 0)
+    """A moment of `GracePeriods`, and its time."""
+
+    _resolved_ms: int = 0
+
     _waiters: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
     """The members that wait for the next entry, by bucket id."""
 
@@ -64,10 +69,20 @@ class FeedResponder:
             self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
             records.awaited[op.bucket_id] = partial(self._wake, op.bucket_id)
         now_ms = self.wall_ms()
-        stamp = self.hybrid.tick(now_ms)
+        stamp, resolved_ms = self.hybrid.tick(now_ms), self._resolve(now_ms)
+        has_more = len(files) >= limit
         return FeedReadReply(
-            MemberNews(log, stamp, now_ms, self._order, tuple(files), len(files) >= limit)
+            MemberNews(log, stamp, now_ms, self._order, tuple(files), has_more, resolved_ms)
         )
+
+    def _resolve(self, now_ms: int) -> int:
+        """Return `MemberNews.resolved_ms`: a time from which no work and no hint is left."""
+        grace = self.records.grace
+        if grace.has_passed(self._marked[0]) and not self.records.hints.has_any():
+            self._resolved_ms, self._marked = self._marked[1], (grace.mark_moment(), now_ms)
+            if grace.has_passed(self._marked[0]):
+                self._resolved_ms = now_ms
+        return self._resolved_ms
 
     def _begin_log(self, bucket_id: bytes) -> Deferred[int]:
         now_ms = self.wall_ms()

@@ -22,7 +22,7 @@ def build_deliveries(parts: NodeParts, coordinator: Coordinator, feed: Feed) -> 
     events = parts.config.events
     outbound = Outbound(parts.reactor, partial(list_own_ports, parts.config, parts.view))
     service = DeliveryService(coordinator, feed, outbound, parts.wall_ms, events.keep_seconds)
-    service.add_kind(Webhooks(events.webhooks, outbound))
+    service.add_kind(Webhooks(events.webhooks, outbound, parts.wall_ms))
     service.add_kind(Mirrors(coordinator, outbound))
     parts.local.handlers.update(service.handlers())
     return service

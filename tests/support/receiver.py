@@ -52,6 +52,10 @@ class Receiver(Factory):
     def __init__(self, network: Network, ip: str = IP, port: int = PORT) -> None:
         self.reactor = Reactor(network.machines.get(ip) or network.machine("receiver", ip))
         self.answer: Callable[[Posted], int | None] = lambda posted: 200
+        self.delay: Callable[[Posted], float] = lambda posted: 0.0
+        """Returns the seconds after which the answer is sent."""
+        self.headers = b""
+        """Further lines for the head of each answer."""
         self.posted: list[Posted] = []
         self.accepted: list[Posted] = []
         self.connections = self.open = 0
@@ -110,4 +114,8 @@ class _Connection(Protocol):
         if status is not None:
             if status < 300:
                 receiver.accepted.append(posted)
-            self.transport.write(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % status)
+            head = b"HTTP/1.1 %d X\r\n%bContent-Length: 0\r\n\r\n" % (status, receiver.headers)
+            if seconds := receiver.delay(posted):
+                receiver.reactor.callLater(seconds, self.transport.write, head)
+            else:
+                self.transport.write(head)

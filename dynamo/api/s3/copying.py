@@ -40,6 +40,8 @@ from dynamo.coordinator.secrets.encryption import (
     require_allowed,
     require_no_customer_key,
 )
+from dynamo.core.delivery.webhooks import UPLOADED, name_upload
+from dynamo.core.feed.listening import NOTIFICATION
 from dynamo.core.retention.tags import tags_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.metadata import CHECKSUM_MARK, shown_meta
@@ -68,7 +70,8 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
         or b"x-amz-storage-class" in call.fields
         or b"versionId=" in call.fields[_SOURCE]
     )
-    if (found.bucket.name, found.key) == (call.bucket, call.key) and not changes:
+    is_onto_itself = (found.bucket.name, found.key) == (call.bucket, call.key)
+    if is_onto_itself and not changes:
         raise S3Error(
             400,
             "InvalidRequest",
@@ -79,6 +82,8 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     else:
         kind, meta = version.content_type, shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
+    if is_onto_itself and bucket.properties.document(NOTIFICATION):
+        meta[UPLOADED] = name_upload(version)
     if key is None:
         key = default_key(bucket)
     require_allowed(bucket, key)

@@ -1,12 +1,14 @@
 """Changes in the JSON of S3's event messages, version 2.1.
 
 The fields `EventName`, `Key`, `contentType` and `userMetadata` are MinIO's additions, which many
-receivers of webhooks read. The feed does not know who has made a change, so those fields are empty.
+receivers of webhooks read. The feed does not know who has made a change, so those fields are empty,
+or have the unspecified address where parsers demand one.
 """
 
 from __future__ import annotations
 
 import re
+from collections import OrderedDict
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -15,7 +17,14 @@ from urllib.parse import quote_plus
 
 import msgspec
 
-from dynamo.core.delivery.webhooks import EVENTS, EventRule, name_event
+from dynamo.core.delivery.webhooks import (
+    COPY,
+    EVENTS,
+    EventRule,
+    name_event,
+    name_hidden_event,
+    name_upload,
+)
 from dynamo.core.feed.changes import Change
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.parts import etag_of
@@ -28,17 +37,45 @@ _SAME = {
     "eventSource": "aws:s3",
     "awsRegion": "us-east-1",
     "userIdentity": {"principalId": ""},
-    "requestParameters": {"sourceIPAddress": ""},
+    "requestParameters": {"sourceIPAddress": "0.0.0.0"},
     "responseElements": {"x-amz-request-id": "", "x-amz-id-2": ""},
 }
 """The fields that all records share."""
 
 
+UPLOADS_MAX = 10_000
+
+
+class SentUploads:
+    """The last uploads of which a webhook has accepted the event.
+
+    Many receivers copy each new file onto itself. Without this, that copy could bring the upload's
+    event again, and so on.
+    """
+
+    def __init__(self) -> None:
+        self._hashes: OrderedDict[int, None] = OrderedDict()
+
+    def add(self, bucket: str, change: Change) -> None:
+        """Remember the upload of a stored file."""
+        self._hashes[_hash_upload(bucket, change)] = None
+        if len(self._hashes) > UPLOADS_MAX:
+            self._hashes.popitem(last=False)
+
+    def has(self, bucket: str, change: Change) -> bool:
+        """Return True if the upload of a stored file is remembered."""
+        return _hash_upload(bucket, change) in self._hashes
+
+
+def _hash_upload(bucket: str, change: Change) -> int:
+    return hash((bucket, change.key, change.version and name_upload(change.version)))
+
+
 class EventWriter:
     """Writes the events that some rules of a bucket ask for."""
 
-    def __init__(self, bucket: Bucket, rules: Sequence[EventRule]) -> None:
-        self._name = bucket.name
+    def __init__(self, bucket: Bucket, rules: Sequence[EventRule], sent: SentUploads) -> None:
+        self._name, self._sent = bucket.name, sent
         self._rules = {event: [rule for rule in rules if rule.is_for(event)] for event in EVENTS}
         about = {
             "name": bucket.name,
@@ -54,32 +91,50 @@ class EventWriter:
 
     def is_wanted(self, change: Change) -> bool:
         """Return True if a rule asks for the event of a change."""
-        return self._find_rule(name_event(change), change.key) is not None
+        return self._choose(change) is not None
+
+    def note_sent(self, changes: Sequence[Change]) -> None:
+        """Note that the webhook has accepted the events of these changes."""
+        for change in changes:
+            if change.event == "stored" and self._find_rule(COPY, change.key) is None:
+                self._sent.add(self._name, change)
 
     def write(self, changes: Sequence[Change]) -> bytes:
-        """Return the body of a request with a record for each of these wanted changes."""
-        first = changes[0]
+        """Return the body of a request with a record for each wanted change, b"" if none is."""
+        wanted = [(each, *chosen) for each in changes if (chosen := self._choose(each))]
+        if not wanted:
+            return b""
+        first, event, _ = wanted[0]
         return b'{"Records":[%b],"EventName":"s3:%b","Key":%b}' % (
-            b",".join(map(self._write_record, changes)),
-            name_event(first).encode(),
+            b",".join([self._write_record(*each) for each in wanted]),
+            event.encode(),
             _encode(f"{self._name}/{first.key}"),
         )
+
+    def _choose(self, change: Change) -> tuple[str, str] | None:
+        """Return the event of a change and the id of the rule that asks for it, or None."""
+        event = name_event(change)
+        rule_id = self._find_rule(event, change.key)
+        if rule_id is None and event == COPY and not self._sent.has(self._name, change):
+            event = name_hidden_event(change)
+            rule_id = self._find_rule(event, change.key)
+        return None if rule_id is None else (event, rule_id)
 
     def _find_rule(self, event: str, key: str) -> str | None:
         """Return the id of the first rule that asks for an event of a file."""
         for rule in self._rules.get(event, ()):
-            if key.startswith(rule.prefix) and key.endswith(rule.suffix):
+            if rule.has_key(key):
                 return rule.id
         return None
 
-    def _write_record(self, change: Change) -> bytes:
-        event, key, version = name_event(change), change.key, change.version
+    def _write_record(self, change: Change, event: str, rule_id: str) -> bytes:
+        key, version = change.key, change.version
         about: dict[str, Any] = {"key": key if _is_plain(key) else quote_plus(key, "/")}
         if change.event == "stored" and version is not None:
             about["size"], about["eTag"] = version.size, etag_of(version.etag)
             about["contentType"] = version.content_type
             about["userMetadata"] = {
-                f"X-Amz-Meta-{name.title()}": value
+                "X-Amz-Meta-" + "-".join(map(str.capitalize, name.split("-"))): value
                 for name, value in version.meta.items()
                 if not name.startswith(":")
             }
@@ -87,8 +142,7 @@ class EventWriter:
             about["versionId"] = change.version_id
         about["sequencer"] = f"{change.order:016X}"
         seconds, ms = divmod(change.time_ms, 1000)
-        form = self._forms[event, self._find_rule(event, key) or ""]
-        return form % (_write_second(seconds), ms, _encode(about))
+        return self._forms[event, rule_id] % (_write_second(seconds), ms, _encode(about))
 
 
 def _make_form(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:

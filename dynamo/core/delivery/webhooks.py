@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Literal
+from urllib.parse import unquote_plus
 
 import msgspec
 
 from dynamo.core.delivery.deliveries import Delivery
 from dynamo.core.feed.changes import Change
+from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.core.versions.record import Version
 
 PUT, MULTIPART = "ObjectCreated:Put", "ObjectCreated:CompleteMultipartUpload"
 DELETE, DELETE_MARKER = "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
-EVENTS = (PUT, "ObjectCreated:Post", "ObjectCreated:Copy", MULTIPART, DELETE, DELETE_MARKER)
+POST, COPY = "ObjectCreated:Post", "ObjectCreated:Copy"
+EVENTS = (PUT, POST, COPY, MULTIPART, DELETE, DELETE_MARKER)
 """The names of the events that webhooks get."""
 
 MADE_BY = "::made-by"
 """The metadata of a file that S3 has made by `Copy` or `Post`, in a bucket with webhooks."""
+
+UPLOADED = "::uploaded"
+"""The metadata of a file that was copied onto itself there. It has the result of `name_upload`."""
 
 
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,7 +45,7 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     """Many receivers read only the first record, because S3 never sends a second one."""
 
     requests_at_once: int = 8
-    """The limit for each member, for all buckets together."""
+    """The limit for each member, for all buckets together. A slow receiver gets fewer."""
 
     timeout: float = 10.0
     """Seconds that the receiver has for its answer."""
@@ -60,6 +68,7 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     prefix: str = ""
     suffix: str = ""
+    """AWS wants both URL-encoded, and MinIO plain. So a key fits if it fits either reading."""
 
     @property
     def target(self) -> str:
@@ -69,6 +78,15 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_for(self, event: str) -> bool:
         """Return True if the rule asks for one of `EVENTS`."""
         return f"s3:{event}" in self.events or f"s3:{event.partition(':')[0]}:*" in self.events
+
+    def has_key(self, key: str) -> bool:
+        """Return True if the filter lets a file pass."""
+        return key.startswith(_readings(self.prefix)) and key.endswith(_readings(self.suffix))
+
+
+@lru_cache(maxsize=4096)
+def _readings(text: str) -> tuple[str, str]:
+    return text, unquote_plus(text)
 
 
 class WebhookStart(msgspec.Struct, frozen=True):
@@ -119,6 +137,26 @@ def name_event(change: Change) -> str:
     version = change.version
     if change.event == "deleted" or version is None:
         return DELETE_MARKER if version is not None and change.version_id else DELETE
+    return _name_creation(version)
+
+
+def name_upload(version: Version) -> str:
+    """Return the event by which the content of a version has come, a space, and its time in ms."""
+    return version.meta.get(UPLOADED) or f"{_name_creation(version)} {wall_ms_of(version.stamp)}"
+
+
+def name_hidden_event(change: Change) -> str:
+    """Return the event of an upload for which a change may stand as well, or "".
+
+    File system clients copy each new file onto itself, to set its metadata. That is often done
+    before the feed has shown the upload.
+    """
+    upload = "" if change.version is None else change.version.meta.get(UPLOADED, "")
+    event, _, ms = upload.partition(" ")
+    return event if ms.isdecimal() and int(ms) >= change.unread_ms else ""
+
+
+def _name_creation(version: Version) -> str:
     if made_by := version.meta.get(MADE_BY):
         return f"ObjectCreated:{made_by}"
     return MULTIPART if "-" in version.etag else PUT

@@ -36,6 +36,9 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     is_minor: bool = False
     """True if only tags, locks, rights or older versions of the file have changed."""
 
+    unread_ms: int = 0
+    """The time from which on the change may stand for earlier writes of the file too."""
+
 
 class ChangePage(msgspec.Struct, frozen=True):
     """Some changes, at most one for each file, and the position behind them."""

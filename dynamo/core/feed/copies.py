@@ -6,7 +6,9 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.core.retention.object_lock import RETENTION
 from dynamo.core.versions.file_versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
+from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import EMPTY, REFUSAL_BYTES, REMOVED, Record, Version
 
 VERSIONS = b"\0" + VERSION_MARK
@@ -74,6 +76,21 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_deleted(self) -> bool:
         return self.version is None or is_delete_marker(self.version)
+
+    @property
+    def is_dated(self) -> bool:
+        """False if the stamp may be older than the last change, as that of an expiry can be."""
+        return bool(self.stamp) and not (self.is_deleted and self.version_id == NULL)
+
+    @property
+    def touched_ms(self) -> int:
+        """The time of the last change, also of a note.
+
+        A mirror stores a version under its old stamp, and only a note says when it has come. The
+        stamp of a retention is no time.
+        """
+        notes = () if self.version is None else self.version.notes
+        return wall_ms_of(max([self.stamp, *(n.stamp for n in notes if n.name != RETENTION)]))
 
 
 def merge_records(copies: Sequence[FileRecords], *, latest: bool) -> FileRecords:

@@ -32,6 +32,12 @@ class LogRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     minor: tuple[int, ...] = ()
     """The places in `files` of those whose change is minor."""
 
+    pulled: tuple[int, ...] = ()
+    """The places of those that the member has fetched with a partition from its other owners."""
+
+    void: tuple[int, ...] = ()
+    """The places of those whose record had no live version, neither before nor afterwards."""
+
 
 class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
     """The entries of a member's log behind a reader's position."""
@@ -44,6 +50,10 @@ class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
 
     is_at_end: bool = True
     entries: tuple[Entry, ...] = ()
+
+    pulled: tuple[int, ...] = ()
+    void: tuple[int, ...] = ()
+    """The numbers of the entries that are among `LogRow.pulled` and `LogRow.void`."""
 
 
 def file_of(key: bytes) -> bytes:

@@ -40,6 +40,9 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
 
     has_more_files: bool = False
 
+    resolved_ms: int = 0
+    """The time before which all writes that this member took or kept have reached their owners."""
+
 
 class FileFinding(NamedTuple):
     """The result of a look at a file."""
@@ -59,6 +62,9 @@ class _Step(NamedTuple):
     file: bytes
     is_minor: bool
 
+
+ARRIVAL_MS = 60_000
+"""The time that a write is given to reach a log, as long as that cannot be proven."""
 
 _PASS = ""
 """Stands for the pass where a member is named."""
@@ -84,12 +90,24 @@ class PageWork:
         self._is_ahead = is_ahead
         # A deleted file may have older versions, which a reader of minor changes wants.
         self._skips_deleted = not with_minor
+        # A mirror compares what it is told with its target, so a repeat does no harm there.
+        self._takes_repeats = with_minor
         self._before, self._news, self._members, self._room = position, news, members, limit
         self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
         """The logs that go on at the reader's position."""
         self._passing = [name for name in self.logs if tag_of(name) in position.passing]
+        tags = {tag(name) for name in members for tag in (tag_of, ahead_tag_of)}
+        self._departed = {tag: n for tag, n in position.read.items() if tag not in tags}
+        """The marks of members that have left. They stay until all else is read."""
+        ends = {name for name, log in self.logs.items() if log.is_at_end}
+        is_whole = ends >= members and not (is_ahead or self._passing or self._departed)
+        self._has_all_entries = is_whole
         self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
         """For each file, the members that have an entry for it, or name it in the pass."""
+        self._written: set[bytes] = set()
+        """The files with an entry that was not pulled."""
+        self._changed: set[bytes] = set()
+        """The files with an entry that is not void."""
         self._steps = deque(self._entries() + self._files_of_pass())
         self._taken: list[_Step] = []
         self._findings: dict[bytes, FileFinding] = {}
@@ -104,9 +122,14 @@ class PageWork:
         """Return the entries of all logs by their time, so that those of a change are close."""
         steps = []
         for name, log in self.logs.items():
+            pulled, void = set(log.pulled), set(log.void)
             for number, file, is_minor in log.entries:
                 steps.append(_Step(number, name, file, is_minor))
                 self.holders[file].add(name)
+                if number not in pulled:
+                    self._written.add(file)
+                if number not in void:
+                    self._changed.add(file)
         return sorted(steps)
 
     def _files_of_pass(self) -> list[_Step]:
@@ -197,6 +220,20 @@ class PageWork:
             return False
         return member not in self._passing or file <= self._before.passed
 
+    def has_only_moved(self, file: bytes, state: FileState) -> bool:
+        """Return True if a file is named only because members have got a state that is no news."""
+        before = self._before
+        is_old = state.is_dated and state.touched_ms < max(before.skipped_ms, before.resolved_ms)
+        return is_old and file not in self._written and not self._takes_repeats
+
+    def is_void(self, file: bytes, owners: Set[str]) -> bool:
+        """Return True if all that was logged of a file are deletes of nothing, on all owners.
+
+        The page must have all entries of all logs, also of members that have just left.
+        """
+        is_void = file not in self._changed and owners <= self.holders[file]
+        return is_void and self._has_all_entries and not self._takes_repeats
+
     def is_known(
         self, state: FileState, witnesses: Set[str], suffice: Callable[[Set[str]], bool]
     ) -> bool:
@@ -206,12 +243,20 @@ class PageWork:
         `suffice` tells if members are a majority of the owners.
 
         One witness proves nothing if it had the state before the reader began. Nor does it if the
-        version has notes, because a minor change may have hidden another one from it.
+        version has notes, because a minor change may have hidden another one from it. Both doubts
+        end when the state has reached all its owners.
         """
         has_notes = state.version is not None and bool(state.version.notes)
-        if state.stamp > self._before.began and not has_notes:
+        is_resolved = state.touched_ms < self._before.resolved_ms and not self._takes_repeats
+        if is_resolved or (state.stamp > self._before.began and not has_notes):
             return bool(witnesses)
         return suffice(witnesses)
+
+    @property
+    def unread_ms(self) -> int:
+        """The time from which on the reader may not have been told of a write."""
+        before = self._before
+        return max(before.skipped_ms, before.resolved_ms, before.since_ms - ARRIVAL_MS)
 
     @property
     def is_held_up(self) -> bool:
@@ -256,6 +301,10 @@ class PageWork:
                 read[ahead_tag_of(name)] = ahead
         # Until its pass has ended, a member may have a tombstone of any age that is still unread.
         since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
+        more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
+        more += [_PASS] if passing else []
+        if more:
+            read |= {tag: n for tag, n in self._departed.items() if tag not in before.passing}
         position = Position(
             before.bucket_id,
             before.began,
@@ -265,10 +314,15 @@ class PageWork:
             frozenset(map(tag_of, passing)),
             passed,
             is_first,
+            before.skipped_ms,
+            before.resolved_ms if more else self._resolve(now_ms),
         )
-        more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
-        more += [_PASS] if passing else []
         return position, any(name not in self._unread for name in more)
+
+    def _resolve(self, now_ms: int) -> int:
+        """Return `Position.resolved_ms` for a reader that has read all that the news name."""
+        times = [self._news[name].resolved_ms if name in self.logs else 0 for name in self._members]
+        return max(self._before.resolved_ms, min([now_ms, *times]))
 
     def _last_before(self, step: _Step) -> int:
         """Return the number up to which the log of a step's member is read."""

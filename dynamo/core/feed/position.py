@@ -55,6 +55,12 @@ class Position(msgspec.Struct, frozen=True):
     is_first_pass: bool = False
     """True if the reader has begun with all files, and this pass brings them."""
 
+    skipped_ms: int = 0
+    """The time at which the reader began, 0 if it has asked for all files."""
+
+    resolved_ms: int = 0
+    """The time before which all writes have reached their owners, and their entries are read."""
+
 
 @lru_cache(maxsize=4096)
 def tag_of(member: str) -> bytes:
@@ -67,13 +73,18 @@ def ahead_tag_of(member: str) -> bytes:
     return tag_of("\0" + member)
 
 
+_TIMES = ahead_tag_of(""), ahead_tag_of("\0")
+"""The tags of `skipped_ms` and `resolved_ms` in the text. Release 0.3 drops them, as it does those
+of members that have left."""
+
 _Packed = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
 
 
 def encode_position(position: Position, scope: Scope) -> str:
     """Return a position as a text that needs no quoting in a URL."""
     marks: tuple[list[bytes], list[bytes]] = [], []
-    for tag, number in position.read.items():
+    times = zip(_TIMES, (position.skipped_ms, position.resolved_ms), strict=True)
+    for tag, number in (*position.read.items(), *times):
         marks[tag in position.passing].append(tag + number.to_bytes(_NUMBER_BYTES))
     packed: _Packed = (
         position.bucket_id,
@@ -107,7 +118,8 @@ def decode_position(text: str, scope: Scope) -> Position:
             "after must be 0, or the value of `next` in an earlier answer with the same prefix.",
         ) from None
     read, tags = _unpack(done + passing), frozenset(_unpack(passing))
-    return Position(bucket_id, began, since_ms, order, read, tags, passed, is_first)
+    times = [read.pop(tag, 0) for tag in _TIMES]
+    return Position(bucket_id, began, since_ms, order, read, tags, passed, is_first, *times)
 
 
 def _unpack(marks: bytes) -> dict[bytes, int]:

@@ -13,6 +13,8 @@ from contextlib import suppress
 from itertools import islice
 
 from dynamo.core.feed.copies import VERSIONS
+from msgspec.structs import replace
+
 from dynamo.core.feed.entries import NUMBERS_A_MS, Entry, LogExcerpt, LogRow, file_of, weigh_change
 from dynamo.core.feed.position import Scope
 from dynamo.core.versions.file_versions import stamp_of
@@ -42,25 +44,35 @@ _HEAD = b"\xff" * 8
 
 
 def append_changes(
-    txn: Transaction, changes: Iterable[RecordChange], now_ms: Callable[[], int]
+    txn: Transaction, changes: Iterable[tuple[RecordChange, bool]], now_ms: Callable[[], int]
 ) -> None:
-    """Add the changes of a whole commit to the logs of their buckets."""
-    by_bucket: dict[bytes, list[RecordChange]] = defaultdict(list)
+    """Add the changes of a whole commit to the logs of their buckets.
+
+    Each comes with its `CommitEffects.is_pulled`.
+    """
+    by_bucket: dict[bytes, list[tuple[RecordChange, bool]]] = defaultdict(list)
     for change in changes:
-        by_bucket[change[0]].append(change)
+        by_bucket[change[0][0]].append(change)
     for bucket_id, some in by_bucket.items():
         if txn.get(FEEDS, bucket_id + _HEAD) is None:
             continue
         files: list[bytes] = []
         minor: list[int] = []
-        for _, key, old, new in some:
+        pulled: list[int] = []
+        void: list[int] = []
+        for (_, key, old, new), is_pulled in some:
             file, weight = file_of(key), weigh_change(old, new)
             if file and weight != "none":
                 if weight == "minor" or _is_old_version_deleted(txn, bucket_id, key, old, new):
                     minor.append(len(files))
+                if is_pulled:
+                    pulled.append(len(files))
+                if old is not None and not new.siblings() and not old.siblings():
+                    void.append(len(files))
                 files.append(file)
         if files:
-            _append(txn, bucket_id, tuple(files), tuple(minor), now_ms())
+            entries = LogRow(0, tuple(files), tuple(minor), tuple(pulled), tuple(void))
+            _append(txn, bucket_id, now_ms(), entries)
 
 
 def _is_old_version_deleted(
@@ -82,20 +94,14 @@ def _is_old_version_deleted(
 def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
     """Begin a bucket's log, or go on behind a damaged end. Return the number of its last row."""
     raise_format(txn, FORMAT)
-    return sound_end(txn, bucket_id) or _append(txn, bucket_id, (), (), now_ms)
+    return sound_end(txn, bucket_id) or _append(txn, bucket_id, now_ms, LogRow(0))
 
 
-def _append(
-    txn: Transaction,
-    bucket_id: bytes,
-    files: tuple[bytes, ...],
-    minor: tuple[int, ...],
-    now_ms: int,
-) -> int:
+def _append(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
     previous = _last_number(txn, bucket_id)
-    number = max(previous, now_ms * NUMBERS_A_MS) + max(len(files), 1)
+    number = max(previous, now_ms * NUMBERS_A_MS) + max(len(entries.files), 1)
     row, head = _row(bucket_id, number), bucket_id + _HEAD
-    txn.put(FEEDS, row, FEED_ROW.encode(row, LogRow(previous, files, minor)))
+    txn.put(FEEDS, row, FEED_ROW.encode(row, replace(entries, previous=previous)))
     txn.put(FEEDS, head, FEED_ROW.encode(head, LogRow(number)))
     return number
 
@@ -152,7 +158,13 @@ def read_log(
     if not after or after > end:
         return None
     entries: list[Entry] = []
+    pulled: list[int] = []
+    void: list[int] = []
     scanned = 0
+
+    def excerpt(last: int) -> LogExcerpt:
+        return LogExcerpt(True, last, last == end, tuple(entries), tuple(pulled), tuple(void))
+
     for where, data in view.scan(FEEDS, _row(bucket_id, after + 1), _row(bucket_id, end + 1)):
         try:
             row, number = FEED_ROW.decode(where, data), int.from_bytes(where[-8:])
@@ -161,15 +173,20 @@ def read_log(
         first = number - len(row.files) + 1
         if last != row.previous and not first <= last < number:
             return None
+        were_pulled, were_void = set(row.pulled), set(row.void)
         for place in range(max(last + 1 - first, 0), len(row.files)):
             file, is_minor = row.files[place], place in row.minor
             if file.startswith(scope.prefix) and (scope.with_minor or not is_minor):
                 entries.append((first + place, file, is_minor))
+                if place in were_pulled:
+                    pulled.append(first + place)
+                if place in were_void:
+                    void.append(first + place)
             scanned += 1
             if len(entries) >= limit or scanned >= SCANNED_MAX:
-                return LogExcerpt(True, first + place, first + place == end, tuple(entries))
+                return excerpt(first + place)
         last = number
-    return LogExcerpt(True, last, True, tuple(entries)) if last == end else None
+    return excerpt(last) if last == end else None
 
 
 def _last_number(view: View, bucket_id: bytes) -> int:

@@ -84,7 +84,7 @@ class CommitSummary:
         self._seen = seen
         self._attempt: Transaction | None = None
         self._changed: list[IndexEntry] = []
-        self._records: list[RecordChange] = []
+        self._records: list[tuple[RecordChange, bool]] = []
         self._sizes: dict[bytes, BucketSize] = {}
         self._hinted: Counter[str] = Counter()
 
@@ -93,7 +93,8 @@ class CommitSummary:
         if txn is not self._attempt:
             self._attempt, self._changed, self._sizes = txn, [], {}
             self._records, self._hinted = [], Counter()
-        self._records += effects.changed
+        for changed in effects.changed:
+            self._records.append((changed, effects.is_pulled))
         for _, entry, _ in effects.moved:
             self._changed.append(entry)
         for bucket_id, change in effects.sizes.items():

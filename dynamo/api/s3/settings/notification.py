@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from typing import Any
+from urllib.parse import unquote_to_bytes
 from xml.etree import ElementTree
 
 from dynamo.api.s3.call import S3Call
@@ -26,8 +27,11 @@ _ROOT = "NotificationConfiguration"
 _FORMS: dict[str, Any] = {f"{x}Configuration": x for x in ("Queue", "Topic", "CloudFunction")}
 _ARN = re.compile(r"arn:[\w-]{1,32}:(sqs|sns|lambda):[\w-]{0,32}:[\w.-]{1,64}:webhook", re.ASCII)
 _NEVER_SENT = re.compile(
-    r"s3:(ObjectAccessed|ObjectRestore|ObjectTagging|ObjectAcl|ObjectTransition|Replication|Scanner"
-    r"|Lifecycle\w{1,16}|IntelligentTiering|ReducedRedundancyLostObject)(:(\*|\w{1,64}))?"
+    r"s3:(Object(Accessed|Restore|Tagging|Acl|Transition|Retention|Annotation)|Replication|Scanner"
+    r"|Lifecycle\w{1,16}|IntelligentTiering|ReducedRedundancyLostObject|MultipartUpload"
+    r"|Bucket(Created|Removed))(:(\*|\w{1,64}))?"
+    r"|s3:ObjectCreated:(PutTagging|DeleteTagging|PutRetention|PutLegalHold)"
+    r"|s3:ObjectRemoved:(NoOP|DeleteAllVersions)"
 )
 """Events of S3 and MinIO that this store does not send. `mc event add` asks for some by default."""
 
@@ -105,8 +109,13 @@ def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
         name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""
         if name not in ("prefix", "suffix") or name in found:
             raise _invalid("A filter has at most one prefix and one suffix, and nothing else.")
-        if len(value.encode()) > KEY_BYTES_MAX:
+        if len(unquote_to_bytes(value)) > KEY_BYTES_MAX:
             raise _invalid(f"A {name} has at most {KEY_BYTES_MAX} bytes, like a key.")
+        if "*" in value:
+            raise _invalid(
+                f"A {name} takes no wildcard, so this rule would never fire. Leave the * out. If "
+                "the names do have a star, write it URL-encoded, as %2A."
+            )
         found[name] = value
     return found
 
