@@ -20,7 +20,8 @@ from dynamo.node.parts import NodeParts
 def build_deliveries(parts: NodeParts, coordinator: Coordinator, feed: Feed) -> DeliveryService:
     """Return the deliveries. Register with the local replica the request that peers may send."""
     events = parts.config.events
-    outbound = Outbound(parts.reactor, partial(list_own_ports, parts.config, parts.view))
+    own_ports = partial(list_own_ports, parts.config, parts.view)
+    outbound = Outbound(parts.reactor, own_ports, parts.config.proxies)
     service = DeliveryService(coordinator, feed, outbound, parts.wall_ms, events.keep_seconds)
     service.add_kind(Webhooks(events.webhooks, outbound, parts.wall_ms))
     service.add_kind(Mirrors(coordinator, outbound))
