@@ -39,7 +39,7 @@ class Webhooks:
         self, allowed: Mapping[str, Webhook], outbound: Outbound, wall_ms: Callable[[], int]
     ) -> None:
         self.at_once = {name: each.requests_at_once for name, each in allowed.items()}
-        self._receivers = {name: Receiver(w, outbound, wall_ms) for name, w in allowed.items()}
+        self._receivers = {name: WebhookClient(w, outbound, wall_ms) for name, w in allowed.items()}
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
         text = bucket.properties.document(NOTIFICATION)
@@ -51,7 +51,7 @@ class Webhooks:
         return WebhookSender(receiver, EventWriter(bucket, rules, receiver.uploads))
 
 
-class Receiver:
+class WebhookClient:
     """Posts to one webhook for all buckets, as fast as its `Pace` allows."""
 
     def __init__(self, webhook: Webhook, outbound: Outbound, wall_ms: Callable[[], int]) -> None:
@@ -124,7 +124,7 @@ class Receiver:
 class WebhookSender:
     """Posts the events of one bucket to one webhook. This is a `ChangeSender`."""
 
-    def __init__(self, receiver: Receiver, writer: EventWriter) -> None:
+    def __init__(self, receiver: WebhookClient, writer: EventWriter) -> None:
         self.address = receiver.client.url.origin
         self.batch_max, self.alone_above = receiver.webhook.records_per_request, inf
         self._receiver, self._writer = receiver, writer

@@ -521,3 +521,39 @@ def test_the_route_shows_changes_as_json_and_refuses_nonsense():
         "after=0&prefix=%00",
     ):
         assert ask(f"?{query}")[0] == 400, query
+
+
+@RULES
+def test_a_reader_that_is_away_while_all_disks_are_replaced_gets_only_what_has_changed(conflicts):
+    cluster = TestCluster(3, conflicts=conflicts)
+    for key in ("old", "gone"):
+        cluster.put("n1", key)
+    cluster.pass_time(1)
+    reader = Reader(cluster)
+    cluster.put("n1", "told")
+    cluster.pass_time(1)
+    assert reader.news() == [("told", "stored")]
+    cluster.put("n1", "new")
+    cluster.delete("n1", "gone")
+    for name in cluster.names:
+        cluster.wipe(name)
+        recover(cluster, name)
+    assert reader.news() == [("gone", "deleted"), ("new", "stored")]
+
+
+def test_a_write_that_waits_as_a_hint_is_not_resolved():
+    cluster = TestCluster(5)
+    *owners, first, _ = cluster.ranking("k")
+    reader = Reader(cluster, at=first)
+    for name in owners:
+        cluster.cut(name)
+    cluster.put(first, "k", context={})
+    cluster.heal()
+    for _ in range(2):
+        cluster.pass_time(10)
+        assert reader.news() == []
+    cluster.hand_off()
+    for name in owners:
+        cluster.wipe(name)
+        recover(cluster, name)
+    assert reader.news() == [("k", "stored")]

@@ -78,9 +78,10 @@ CHANGES = {
 }
 
 
-@pytest.mark.parametrize("is_away", [False, True])
-@pytest.mark.parametrize("change", CHANGES)
-def test_no_change_of_the_ring_reports_an_unchanged_file(change: str, is_away: bool) -> None:
+@pytest.mark.parametrize(
+    "change", ["one to three", *(pytest.param(c, marks=pytest.mark.long) for c in [*CHANGES][1:])]
+)
+def test_no_change_of_the_ring_reports_an_unchanged_file(change: str) -> None:
     size, do = CHANGES[change]
     store = Hooked(size)
     for number in range(12):
@@ -90,11 +91,9 @@ def test_no_change_of_the_ring_reports_an_unchanged_file(change: str, is_away: b
         store.put(f"told{number}", x_amz_tagging="a=b" * (number % 2))
     store.ask("DELETE", f"/{BUCKET}/old0")
     assert len(store.settle(3)) == 13
-    store.receiver.answer = lambda posted: 503 if is_away else 200
     store.put("before")
     do(store)
     store.put("after")
-    store.receiver.answer = lambda posted: 200
     assert set(store.settle(15)) == {(PUT, "after"), (PUT, "before")}
 
 

@@ -1,4 +1,4 @@
-"""How many requests a receiver gets at once.
+"""The number of requests that a receiver gets at once.
 
 Many receivers do one request after the other. If such a one gets too many, the last ones wait
 beyond the time-out, and are sent again although it still works on them. So the number begins low,

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
-from dynamo.core.feed.copies import VERSIONS
 from msgspec.structs import replace
 
+from dynamo.core.feed.copies import VERSIONS
 from dynamo.core.feed.entries import NUMBERS_A_MS, Entry, LogExcerpt, LogRow, file_of, weigh_change
 from dynamo.core.feed.position import Scope
 from dynamo.core.versions.file_versions import stamp_of
