@@ -2,13 +2,11 @@
 #
 # This file shows every setting with its default value. You can leave out all of them but the two
 # addresses under `listen`. If a key or a value is wrong, the node does not start. It prints one
-# line that names the line and the key, and says what would be right. A new node also refuses values
-# that look like typing mistakes, such as curly quotes or ${VARIABLES}. A node with data only warns.
-# If you mean such a value, put it in 'single quotes'.
+# line that names the line and the key, and says what would be right.
 #
-# An environment variable takes the place of a setting in this file: DYNAMO_LISTEN_API that of
-# listen.api, and so on. Commas separate the entries of a list. Some have a short name: DYNAMO_NAME
-# is node.name, DYNAMO_JOIN is cluster.seeds, and DYNAMO_ADMIN_TOKEN is cluster.admin_token.
+# Sizes and times may have units: 5GiB, 500ms, 7d. ${NAME} in a value stands for an environment
+# variable, except in 'single quotes'. A variable can also take the place of a setting:
+# DYNAMO_LISTEN_API that of listen.api, and so on. docs/SETTINGS.md has the details.
 
 node:
   name: null               # unique in the cluster; null: the name of this host
@@ -104,7 +102,7 @@ gossip:                    # how fast a dead node is noticed, and how much traff
   leave_linger: null       # seconds for which a stopping node tells the others that it stops (1.0)
 
 limits:
-  max_object_bytes: 5368709120  # largest body, here 5 GiB; a larger one is refused (status 413)
+  max_object_bytes: 5GiB   # largest body; a larger one is refused (status 413)
                            # S3 clients can join larger objects from several parts, up to 419 GB.
   request_timeout: 10.0    # seconds until a request fails, unless it sets a timeout of its own
   shutdown_delay: 0.0      # seconds for which a node that is told to stop still serves, while /readyz
@@ -113,7 +111,7 @@ limits:
   background_latency: 0.05 # seconds; background work slows down if 1 % of requests take longer
                            # It also does if they take 1.5 times as long as they usually do without
                            # it. It always keeps at least 5 % of the time.
-  memory_bytes: 268435456  # memory for the bodies of all requests and answers together, 256 MiB
+  memory_bytes: 256MiB     # memory for the bodies of all requests and answers together
                            # A quarter is reserved for other nodes. If the rest is full, clients
                            # wait, and then get status 503. Each process needs 32 MiB of it, so
                            # with more than 8 processes the default is higher.
@@ -125,14 +123,14 @@ limits:
                            # `connections` and of `settings_bytes`
   buckets: 10000           # buckets that the cluster may have
   buckets_per_key: 1000    # buckets that one access key may own
-  settings_bytes: 67108864 # memory for all buckets with their settings and rights, 64 MiB. One bucket
+  settings_bytes: 64MiB    # memory for all buckets with their settings and rights. One bucket
                            # takes about 1 kB, and so does one right. Deleted ones do not count.
 
 repair:                    # how nodes find and repair lost, outdated or damaged copies
   interval: 600.0          # longest time in seconds between two comparisons of the same two nodes;
                            # about half of it while nothing is written
-  scrub_bytes_per_second: 8388608  # Each node also reads its whole disk again to find damage. This
-                           # is the highest speed, here 8 MiB/s: a terabyte takes 36 hours.
+  scrub_bytes_per_second: 8MiB/s  # Each node also reads its whole disk again to find damage. This
+                           # is the highest speed. At 8 MiB/s, a terabyte takes 36 hours.
   scrub_interval: 86400.0  # shortest time in seconds from the start of one such pass to the next;
                            # a pass is spread over half of it
 
@@ -140,7 +138,7 @@ lifecycle:                 # rules by which S3 clients let old files expire
   day_seconds: 86400.0     # length of a day in these rules; only tests need a shorter one
 
 events:                    # changes of buckets, for other programs; see docs/EVENTS.md
-  keep_seconds: 604800.0   # a reader or a target may stay away so long and miss nothing, here a week
+  keep_seconds: 7d         # a reader or a target may stay away so long and miss nothing
   webhooks: {}             # the only URLs that buckets may send events to, the same on all nodes,
                            # e.g. {thumbnails: {url: "http://192.0.2.7:8080/", token_file: ./token}}
 

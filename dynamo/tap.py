@@ -14,7 +14,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -28,9 +28,10 @@ from twisted.python.components import Componentized
 from dynamo import log, long_turns
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
-from dynamo.config.environment import locate
+from dynamo.config.environment import locate, variable_of
 from dynamo.config.first_start import prepare
 from dynamo.config.machine_check import check_twistd_paths, check_usable
+from dynamo.config.yaml_file import NO_FILE
 from dynamo.core.problems.snapshot import Problem
 from dynamo.errors import DynamoError
 from dynamo.host.directories import find_used
@@ -67,29 +68,42 @@ class Options(usage.Options):
     longdesc = (
         "Runs one node of a leaderless object store until SIGTERM or Ctrl-C. Any node answers "
         "any request; nodes find each other by gossip through the seeds that FILE names. "
-        "In the foreground: twistd -n dynamo --conf conf/node.yaml. This writes no pid file unless "
+        "In the foreground: twistd -n dynamo --conf node.yaml. This writes no pid file unless "
         "you give --pidfile, so you can start several nodes in one folder. "
-        "As a daemon: twistd --pidfile=n1.pid --logfile=n1.log dynamo --conf conf/n1.yaml. "
-        "conf/node.yaml explains every setting and shows its default."
+        "As a daemon: twistd --pidfile=n1.pid --logfile=n1.log dynamo --conf n1.yaml. "
+        "conf/node.yaml in the repository explains every setting and shows its default."
     )
     optParameters = [  # noqa: RUF012
         [
             "conf",
             "c",
             None,
-            "The node's YAML file (required). A relative path starts at the current folder. "
+            "The node's YAML file. It is required, unless DYNAMO_LISTEN_API and other variables "
+            "have the settings. A relative path starts at the current folder. "
             "A relative data_dir in the file starts at the folder of the file.",
         ]
     ]
     compData = usage.Completions(optActions={"conf": usage.CompleteFiles("*.yaml")})
 
+    def parseOptions(self, options: Sequence[str] | None = None) -> None:
+        """Exit with one line for a mistake. twistd would print all its options and plugins."""
+        try:
+            super().parseOptions(options)
+        except usage.UsageError as error:
+            raise SystemExit(
+                f"twistd dynamo: {str(error).rstrip('.')}; options of twistd come before the word "
+                "dynamo, and only --conf after it, e.g. twistd -n dynamo --conf node.yaml"
+            ) from None
+
     def postOptions(self) -> None:
         """Exit with a message if --conf is missing. Write no pid file for a node in the foreground,
         because a second node in the same folder could not start then."""
+        if not self["conf"] and os.environ.get(variable_of("listen.api")):
+            self["conf"] = NO_FILE
         if not self["conf"]:
             raise SystemExit(
                 "twistd dynamo: --conf is missing; give the node's YAML file, "
-                "e.g. twistd -n dynamo --conf conf/node.yaml"
+                "e.g. twistd -n dynamo --conf node.yaml. `dynamo init` writes one"
             )
         twistd = self.parent if self.parent is not None else {}
         if twistd.get("nodaemon") and twistd.get("pidfile") == TWISTD_PIDFILE:

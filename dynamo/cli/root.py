@@ -16,13 +16,13 @@ SECTIONS = {
     "Files": ("ls", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Second site": ("mirror", "remote"),
     "Access": ("login", "key"),
-    "Nodes": ("init", "invite", "expand", "ring", "wait", "unit", "demo"),
+    "Nodes": ("init", "start", "invite", "expand", "ring", "wait", "unit", "demo"),
     "Shell": ("completion",),
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
 
 PACKAGES = {
-    **dict.fromkeys(("init", "invite", "expand", "demo"), "setup"),
+    **dict.fromkeys(("init", "start", "invite", "expand", "demo"), "setup"),
     **dict.fromkeys(("mirror", "remote"), "mirrors"),
 }
 """The verbs that are in another package instead, such as `dynamo.cli.setup`."""

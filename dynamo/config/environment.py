@@ -133,6 +133,9 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
             return ConfigError(variable, error.problem, SOURCE)
     if error.key.startswith(webhooks.SECTION) and webhooks.SECTION in keys.values():
         return ConfigError(error.key, error.problem, SOURCE)
+    if source == os.devnull:
+        name = variable_of(error.key) if error.key in RULES else error.key
+        return ConfigError(name, error.problem, SOURCE)
     written = None
     # A pipe can only be read once.
     if error.key and not error.line and os.path.isfile(source):

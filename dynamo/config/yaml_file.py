@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from dynamo.config.doubts import find_doubts
-from dynamo.config.environment import SOURCE, locate, override
+from dynamo.config.environment import locate, override
 from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_secrets
@@ -45,7 +45,7 @@ def load(
         if doubts and not (config.node.data_dir / "store").exists():
             raise doubts[0]
     except ConfigError as error:
-        raise locate(error, SOURCE if source == NO_FILE else source, environ) from None
+        raise locate(error, source, environ) from None
     warnings = [_as_warning(locate(doubt, source, environ)) for doubt in doubts]
     return msgspec.structs.replace(
         config,

@@ -12,6 +12,8 @@ import resource
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from twisted.internet.selectreactor import SelectReactor
+
 from dynamo.api.browser_guard import Guard
 from dynamo.api.metrics import Gauge
 from dynamo.api.s3.xml import describe_error, describe_error_elsewhere
@@ -23,6 +25,7 @@ from dynamo.api.server.spool import Spool
 from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.config.schema import LimitsConfig
 from dynamo.coordinator.bodies.memory_budget import MemoryBudget
+from dynamo.log import make_logger
 
 PEERS_PART = 0.25
 """The part of the memory that is reserved for requests of peers."""
@@ -33,11 +36,16 @@ FILES_KEPT_MAX = 4096
 OPEN_FILES = 65_536
 """Open files that a process asks for if the system sets no limit."""
 
+SELECT_FILES = 1024
+"""Open files that `select` can watch. It is Twisted's default on macOS."""
+
 BODY_SLACK = 1024 * 1024
 """Bytes that a form may have besides the uploaded file, for its other fields and the boundaries."""
 
 PEER_BODY_MAX = 64 * 1024 * 1024
 """Largest request body in bytes that a peer may send."""
+
+log = make_logger()
 
 
 def raise_open_files() -> int:
@@ -51,6 +59,23 @@ def raise_open_files() -> int:
         except (ValueError, OSError):
             pass  # Some systems have a lower limit than they say, so the soft limit stays.
     return OPEN_FILES if soft == resource.RLIM_INFINITY else soft
+
+
+def limit_open_files(reactor: Any) -> int:
+    """Let this process open as many files as its reactor can watch. Return that number."""
+    if not isinstance(reactor, SelectReactor):
+        return raise_open_files()
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    most = SELECT_FILES if hard == resource.RLIM_INFINITY else min(hard, SELECT_FILES)
+    if soft != most:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    log.warn(
+        "Twisted's reactor `select` can watch only {most} files, so this node takes {half} client "
+        "connections at once. For more, start it with `twistd --reactor=kqueue` on macOS.",
+        most=most,
+        half=most // 2,
+    )
+    return most
 
 
 def return_free_memory() -> None:

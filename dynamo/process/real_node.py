@@ -39,8 +39,9 @@ def make_real_node(
 
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
-    from dynamo.node import makeNode, raise_open_files
+    from dynamo.node import makeNode
     from dynamo.node.directory_opening import open_directory
+    from dynamo.node.shared_limits import limit_open_files
 
     use_monotonic_time(reactor, NODE_CLOCK)
     damaged = partial(reactor.callFromThread, on_damage)
@@ -51,7 +52,7 @@ def make_real_node(
         wall_clock=time.time,
         open_disk=partial(open_directory, config, reactor, damaged),
         aside=run_aside(reactor),
-        open_files=raise_open_files(),
+        open_files=limit_open_files(reactor),
         **of_host,
     )
 

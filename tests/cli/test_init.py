@@ -1,14 +1,15 @@
-"""Tests of the verbs for new nodes: init and invite."""
+"""Tests of the verbs for new nodes: init, start and invite."""
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from pathlib import Path
 
 import pytest
 
-from dynamo.cli.setup import address, expand
+from dynamo.cli.setup import address, expand, start
 from dynamo.config import Address, load, seed_inquiry
 from dynamo.config.first_start import with_secret
 from tests.support.fake_store import run_command
@@ -87,6 +88,52 @@ def test_the_first_node_takes_the_secret_that_it_is_given(monkeypatch: pytest.Mo
 def test_the_configuration_can_be_in_a_new_folder() -> None:
     assert init("--name", "n1", "--conf", "etc/dynamo/node.yaml") == ""
     assert load("etc/dynamo/node.yaml", host_name="host").node.name == "n1"
+
+
+def started(monkeypatch: pytest.MonkeyPatch, *args: str) -> list[str]:
+    """Run the command. Return the arguments of the twistd that would take its place."""
+    found: list[str] = []
+
+    def replace(program: str, words: list[str]) -> None:
+        assert Path(program).name == "twistd"
+        found.extend(words[1:])
+        raise SystemExit
+
+    monkeypatch.setattr(os, "execv", replace)
+    run_command(*args)
+    return found
+
+
+def test_the_command_that_init_prints_starts_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So does `dynamo start` alone, in any folder."""
+    monkeypatch.setenv("PATH", "/nowhere")
+    told = run_command("init", "--no-start", "--address", "127.0.0.1", "--conf", "a b.yaml").stderr
+    program, *args = shlex.split(told.splitlines()[-1])
+    assert os.access(program, os.X_OK)
+    wanted = ["-n", "--pidfile=", "dynamo", "--conf", os.path.abspath("a b.yaml")]
+    monkeypatch.chdir("/")
+    assert started(monkeypatch, *args) == started(monkeypatch, "start") == wanted
+
+
+def test_a_node_without_a_file_starts_from_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "`dynamo init` starts one" in run_command("start").stderr
+    monkeypatch.setenv("DYNAMO_LISTEN_API", "127.0.0.1:8001")
+    assert started(monkeypatch, "start") == ["-n", "--pidfile=", "dynamo"]
+
+
+def test_the_node_of_a_service_is_left_to_systemd(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert init() == ""
+    Path("unit").write_text(run_command("unit", "--conf", "node.yaml").stdout)
+    monkeypatch.setattr(start, "UNIT_FILE", "unit")
+    assert "systemctl start dynamo" in run_command("start").stderr
+    assert started(monkeypatch, "start", "--conf", "node.yaml")
+
+
+def test_a_variable_stays_in_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RACK", "r1")
+    assert init("--set", "node.zone=${RACK}", "--set", "limits.memory_bytes=1 GiB") == ""
+    config = load("node.yaml", host_name="host", environ={"RACK": "r2"})
+    assert (config.node.zone, config.limits.memory_bytes) == ("r2", 1 << 30)
 
 
 def test_a_configuration_is_never_replaced() -> None:

@@ -118,6 +118,8 @@ def test_a_node_needs_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     environ = {"DYNAMO_LISTEN_API": "127.0.0.1:1", "DYNAMO_LISTEN_CLUSTER": "127.0.0.1:2"}
     config = load(NO_FILE, host_name="host", environ=environ)
     assert (config.node.data_dir, config.file) == (tmp_path / "data/host", None)
+    with pytest.raises(ConfigError, match=r"^environment: DYNAMO_LISTEN_CLUSTER: is missing"):
+        load(NO_FILE, host_name="host", environ={"DYNAMO_LISTEN_API": "127.0.0.1:1"})
 
 
 def test_other_variables_change_nothing(file: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 import pytest_twisted
 
 from dynamo import __version__
-from tests.support.processes import ROOT, TWISTD, Cluster
+from tests.support.processes import ROOT, Cluster
 from tests.support.releases import FIRST, Release, each_release
 
 pytestmark = pytest.mark.live
@@ -92,7 +92,8 @@ async def test_a_node_of_the_installed_package_serves_the_console(
     assert run([python.with_name("dynamo"), "--version"], tmp_path).strip() == __version__
 
     cluster = Cluster(tmp_path, ["n1"], seeds=[])
-    cluster["n1"].command = [str(python), *TWISTD[1:]]
+    # pipx and uv only offer the commands that the package itself names.
+    cluster["n1"].command = [str(python.with_name("twistd"))]
     cluster["n1"].code = tmp_path / "nothing"
     try:
         await cluster.start()

@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import pytest_twisted
+from twisted.internet.threads import deferToThread
+
+from dynamo.node import raise_open_files
+from tests.support.processes import Cluster
 
 pytestmark = pytest.mark.live
 
@@ -49,7 +56,7 @@ def test_a_missing_file_gives_one_line_of_error_and_status_1(tmp_path: Path) -> 
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == (
         "twistd dynamo: --conf is missing; give the node's YAML file, "
-        "e.g. twistd -n dynamo --conf conf/node.yaml\n"
+        "e.g. twistd -n dynamo --conf node.yaml. `dynamo init` writes one\n"
     )
     done = twistd("-n", "dynamo", "--conf", "none.yaml", cwd=tmp_path)
     assert (done.returncode, done.stdout) == (1, "")
@@ -59,12 +66,47 @@ def test_a_missing_file_gives_one_line_of_error_and_status_1(tmp_path: Path) -> 
     )
 
 
+def test_an_option_of_twistd_behind_the_plugin_gives_one_line_of_error(tmp_path: Path) -> None:
+    done = twistd("dynamo", "--conf", "node.yaml", "-n", cwd=tmp_path)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "options of twistd come before the word dynamo" in done.stderr
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_node_serves_each_new_client_on_a_system_with_less_than_linux(
+    tmp_path: Path,
+) -> None:
+    """macOS has Twisted use `select`, which ends at descriptor 1023. The BSDs lack ENODATA."""
+    raise_open_files()
+    cluster = Cluster(tmp_path, ["n1"], seeds=[])
+    node = cluster["n1"]
+    node.command = [
+        *TWISTD[:2],
+        f"import errno; del errno.ENODATA; {TWISTD[2]}",
+        "--reactor=select",
+    ]
+
+    def connect_often() -> None:
+        with ExitStack() as kept:
+            for _ in range(1100):
+                client = kept.enter_context(socket.create_connection(("127.0.0.1", node.api), 30))
+                client.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                assert client.recv(999).startswith(b"HTTP/1.1 200")
+
+    try:
+        await cluster.start()
+        await deferToThread(connect_often)
+        assert "takes 512 client connections at once" in node.log.read_text()
+    finally:
+        await cluster.close()
+
+
 def test_help_explains_the_program_and_shows_a_command_to_copy(tmp_path: Path) -> None:
     done = twistd("dynamo", "--help", cwd=tmp_path)
     assert done.returncode == 0
     assert "--conf" in done.stdout
     assert "leaderless" in done.stdout
-    assert "twistd -n dynamo --conf conf/node.yaml" in " ".join(done.stdout.split())
+    assert "twistd -n dynamo --conf node.yaml" in " ".join(done.stdout.split())
 
 
 def test_twistd_lists_the_plugin(tmp_path: Path) -> None:

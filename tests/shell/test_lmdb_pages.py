@@ -22,6 +22,7 @@ from dynamo.storage.disk.engine import Job, TouchedPages, Transaction
 from dynamo.storage.disk.lmdb import LmdbEngine
 from dynamo.storage.disk.lmdb_pages import PAGE_BYTES, PAGE_HEAD, LmdbPages
 from dynamo.storage.disk.loaded_values import PAGES_MAX, LoadedValues
+from dynamo.storage.disk.quick_reads import CAN_READ_AT_ONCE, read_at_once
 from tests.support.examples import examples
 
 IS_LEAF = 2
@@ -194,14 +195,13 @@ def test_a_page_that_is_missing_is_reported_and_read_by_the_system(
     store.put({b"%04d" % number: b"v" * 1000 for number in range(100)})
     missing = set(store.touch_all(Random(1), 1000)[::5])
 
-    def read(file: int, buffers: Any, offset: int, flags: int) -> int:
-        assert flags == os.RWF_NOWAIT
+    def read(file: int, room: Any, offset: int) -> int:
         if offset // PAGE_BYTES in missing:
             missing.remove(offset // PAGE_BYTES)  # The system reads it now.
             raise BlockingIOError
         return 1
 
-    monkeypatch.setattr(os, "preadv", read)
+    monkeypatch.setattr(lmdb_pages, "read_at_once", read)
     pages, lacked = store.stat()["leaf_pages"], len(missing)
     with store.env.begin() as txn:
         tree = store.tree(txn)
@@ -220,9 +220,9 @@ def test_without_reads_in_the_background_everything_counts_as_being_in_memory(
         calls.append(code)
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(os, "preadv", refuse)
+    monkeypatch.setattr(lmdb_pages, "read_at_once", refuse)
     if not code:
-        monkeypatch.setattr(lmdb_pages, "_NO_WAIT", 0)
+        monkeypatch.setattr(lmdb_pages, "CAN_READ_AT_ONCE", False)
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%d" % number, b"v" * 9000) for number in range(100)])
     for _ in range(2):
@@ -279,7 +279,7 @@ def forget(path: Path) -> None:
             if is_in_memory(pages, 0, PAGES_MAX):
                 pytest.skip("The files of this folder always stay in memory.")
         try:
-            os.preadv(file.fileno(), [bytearray(1)], 0, os.RWF_NOWAIT)
+            read_at_once(file.fileno(), bytearray(1), 0)
         except BlockingIOError:
             return
         except OSError as error:
@@ -294,19 +294,21 @@ def is_in_memory(pages: mmap.mmap, number: int, count: int) -> bool:
         return loaded.has(b"", size)
 
 
-@pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="Only Linux reads in the background.")
+@pytest.mark.skipif(not CAN_READ_AT_ONCE, reason="Only Linux reads in the background.")
+@pytest.mark.parametrize("has_flag", [True, False])
 @pytest.mark.parametrize("count", [1, 5])
 def test_the_system_reads_all_pages_of_a_value_in_the_background(
-    tmp_path: Path, count: int, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, count: int, has_flag: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It does so also if the first page is in memory already."""
+    """It does so also if the first page is in memory already, and in a Python without the flag."""
 
     def not_yet(*arguments):
         """Ask the system, and act as if the disk were slow. Some disks answer within the call."""
-        read(*arguments)
+        read_at_once(*arguments)
         raise BlockingIOError
 
-    read = os.preadv
+    if not has_flag:
+        monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
     path, size = tmp_path / "data.mdb", count * PAGE_BYTES - PAGE_HEAD
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%04d" % number, b"v" * size) for number in range(1000)])
@@ -324,7 +326,7 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
             if count > 1:
                 os.pread(file.fileno(), 1, first * PAGE_BYTES)
             with monkeypatch.context() as patch:
-                patch.setattr(os, "preadv", not_yet)
+                patch.setattr(lmdb_pages, "read_at_once", not_yet)
                 last = engine.begin_read("bodies", b"%04d" % key)
             assert last == first + count - 1
             looks = 0

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from http.client import HTTPException
 from itertools import compress
-from shlex import join, quote
+from shlex import quote
 from typing import TYPE_CHECKING
 
 import click
@@ -17,7 +17,7 @@ from dynamo.cli.node_list import is_loopback
 from dynamo.cli.session import Session, confirm, with_yes
 from dynamo.cli.setup.address import check_address, choose_address
 from dynamo.cli.setup.own_node import CONF_HELP, SECRET, find_conf, invitation_notes, load_conf
-from dynamo.cli.verbs.unit import node_command
+from dynamo.cli.setup.programs import start_command
 from dynamo.cli.words import names
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ def _restart(session: Session, config: Config) -> bool:
     from dynamo.wire.member_certificates import authority
 
     name, folder, cluster = config.node.name, config.node.data_dir, config.cluster
-    start = join(node_command(str(config.file)))
+    start = start_command(str(config.file))
     host = config.listen.cluster.host
     here = [
         config.listen.cluster._replace(host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))

@@ -8,7 +8,6 @@ import socket
 import sys
 from itertools import count, filterfalse
 from pathlib import Path
-from shlex import join
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,7 +16,8 @@ from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
 from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
 from dynamo.cli.setup.own_node import CONF, SECRET, remember_conf
-from dynamo.cli.verbs.unit import node_command, processes_option
+from dynamo.cli.setup.programs import run_node, start_command
+from dynamo.cli.verbs.unit import processes_option
 
 if TYPE_CHECKING:
     from dynamo.config import Config
@@ -68,10 +68,10 @@ def command(
     The first node of a cluster prints the command that adds another one. `dynamo invite` prints it
     again. If other machines can reach the node, it asks its clients for keys, and talks over TLS.
     """
-    words = node_command(conf)
+    start = start_command(conf)
     if os.path.exists(conf):
         raise Failure(
-            f"{conf} exists already. This command starts its node:\n    {join(words)}\n"
+            f"{conf} exists already. This command starts its node:\n    {start}\n"
             "`dynamo expand` opens it to other machines. "
             f"To configure it anew, such as with another secret, rename {conf} first. Use the "
             "same name and data_dir, or the node does not find its files."
@@ -96,13 +96,13 @@ def command(
         click.echo("`dynamo expand` can open the store to other machines later.", err=True)
     click.echo(
         f"{conf} is written, for the node {config.node.name} of the cluster {config.cluster.name}. "
-        f"This command starts the node:\n    {join(words)}",
+        f"This command starts the node:\n    {start}",
         err=True,
     )
     if not no_start:
         click.echo("It starts now. Ctrl-C stops it.", err=True)
         os.environ.pop(SECRET, None)  # The node reads it from the file, as it will next time.
-        os.execv(words[0], words)
+        run_node(conf)
 
 
 def _avoid_twin(conf: str, values: dict[str, Any], address: str) -> None:

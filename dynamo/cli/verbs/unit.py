@@ -8,6 +8,7 @@ import sys
 import click
 
 from dynamo.cli.failure import Failure
+from dynamo.cli.setup.programs import find_program, list_twistd_arguments
 from dynamo.core.ring.hosts import PROCESSES_MAX
 
 DEFAULT_CONF = "/etc/dynamo/node.yaml"
@@ -72,8 +73,12 @@ processes_option = click.option(
 @processes_option
 def command(conf: str, processes: str | None) -> None:
     """Print a systemd unit that runs a node with this installation."""
-    twistd, *options = words = node_command(conf)
-    line = " ".join(_quoted(word) for word in words)
+    twistd, options = find_program("twistd"), list_twistd_arguments(conf)
+    if twistd is None:
+        raise Failure(
+            "This installation lacks twistd. Install dynamo into an environment of its own."
+        )
+    line = " ".join(_quoted(word) for word in (twistd, *options))
     count = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
     click.echo(
         UNIT.format(twistd=twistd, conf=options[-1], command=line, processes=count), nl=False
@@ -85,14 +90,6 @@ def command(conf: str, processes: str | None) -> None:
             "another folder, such as /opt/dynamo.",
             err=True,
         )
-
-
-def node_command(conf: str) -> list[str]:
-    """Return the command that runs a node in the foreground, with this installation."""
-    twistd = os.path.join(os.path.dirname(sys.executable), "twistd")
-    if not os.access(twistd, os.X_OK):
-        raise Failure(f"There is no {twistd}. Install dynamo into an environment of its own.")
-    return [twistd, "-n", "--pidfile=", "dynamo", "--conf", os.path.abspath(conf)]
 
 
 def _quoted(path: str) -> str:

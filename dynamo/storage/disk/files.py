@@ -32,8 +32,9 @@ O_DIRECT: int = getattr(os, "O_DIRECT", 0)
 IN_PLACE = (0xEF53, 0x58465342, 0x01021994)
 """The numbers by which Linux names ext4, XFS and tmpfs. They change a file where it lies."""
 
-BAD_SECTOR = (errno.EIO, errno.EBADMSG, errno.EILSEQ, errno.ENODATA, 117)
-"""The codes of file systems for bytes that they cannot read. The last one is Linux's EUCLEAN."""
+_BAD_SECTOR_NAMES = ("EIO", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN", "EINTEGRITY")
+BAD_SECTOR = tuple(getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name))
+"""The codes of file systems for bytes that they cannot read. No system has all of them."""
 
 _KEEP_SIZE = 1
 _local = threading.local()

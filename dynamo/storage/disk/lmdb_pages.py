@@ -25,6 +25,7 @@ from contextlib import suppress
 
 from dynamo.storage.disk.engine import TouchedPages
 from dynamo.storage.disk.loaded_values import page_of
+from dynamo.storage.disk.quick_reads import CAN_READ_AT_ONCE, read_at_once
 
 PAGE_BYTES = mmap.PAGESIZE
 """The size of the system's pages, which LMDB also uses for a new file."""
@@ -49,8 +50,6 @@ _UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
 """The errors for a damaged page, and for a lack of addresses. LMDB reads the row later, and reports
 the damage."""
 
-_NO_WAIT = getattr(os, "RWF_NOWAIT", 0) if sys.byteorder == "little" else 0
-
 
 class LmdbPages:
     """The pages of LMDB's file `path`, which must have `PAGE_BYTES`.
@@ -62,8 +61,8 @@ class LmdbPages:
     def __init__(self, path: str) -> None:
         # The file stays open, because the path may lead to another one later.
         self._file = open(path, "rb")  # noqa: SIM115
-        self._can_touch = bool(_NO_WAIT)
-        self._byte = [bytearray(1)]
+        self._can_touch = CAN_READ_AT_ONCE and sys.byteorder == "little"
+        self._byte = bytearray(1)
         self._map: mmap.mmap | None = None
         self._shorts = memoryview(b"").cast("H")
         """The map as numbers of 2 bytes."""
@@ -81,9 +80,9 @@ class LmdbPages:
         without waiting.
         """
         if self._can_touch:
-            room = self._byte if size == 1 else [bytearray(size)]
+            room = self._byte if size == 1 else bytearray(size)
             try:
-                return os.preadv(self._file.fileno(), room, number * PAGE_BYTES, _NO_WAIT) == size
+                return read_at_once(self._file.fileno(), room, number * PAGE_BYTES) == size
             except BlockingIOError:
                 return False
             except OverflowError:

@@ -1,0 +1,43 @@
+"""The programs `dynamo` and `twistd` of this installation, which need not be on the PATH."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from shlex import join
+from typing import NoReturn
+
+
+def find_program(name: str) -> str | None:
+    """Return the path of a program of this installation, or None.
+
+    It lies beside Python in an environment, and beside this command after `pip install --user`.
+    """
+    for neighbour in (sys.executable, os.path.realpath(sys.argv[0])):
+        if os.access(path := os.path.join(os.path.dirname(neighbour), name), os.X_OK):
+            return path if os.path.isfile(path) else None
+    return None
+
+
+def start_command(conf: str) -> str:
+    """Return the command that starts a node from any folder, as a user of this shell types it."""
+    own, on_path = find_program("dynamo"), shutil.which("dynamo")
+    if own is None:
+        program = [sys.executable, "-m", "dynamo.cli"]
+    else:
+        program = ["dynamo" if on_path and os.path.samefile(own, on_path) else own]
+    return join([*program, "start", "--conf", os.path.abspath(conf)])
+
+
+def list_twistd_arguments(conf: str | None) -> list[str]:
+    """Return the arguments with which twistd runs a node in the foreground."""
+    return ["-n", "--pidfile=", "dynamo", *(["--conf", os.path.abspath(conf)] if conf else [])]
+
+
+def run_node(conf: str | None) -> NoReturn:
+    """Replace this process by a node. Without `conf`, it has its settings from the environment."""
+    twistd = find_program("twistd")
+    code = "from twisted.scripts.twistd import run; run()"
+    words = [twistd] if twistd else [sys.executable, "-P", "-c", code]
+    os.execv(words[0], [*words, *list_twistd_arguments(conf)])

@@ -1,0 +1,46 @@
+"""The verb `dynamo start`."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from dynamo.cli.failure import WRONG_USE, Failure
+from dynamo.cli.setup.own_node import CONF_HELP, find_conf
+from dynamo.cli.setup.programs import run_node
+
+UNIT_FILE = "/etc/systemd/system/dynamo.service"
+
+
+@click.command()
+@click.option("--conf", metavar="FILE", help=CONF_HELP)
+def command(conf: str | None) -> None:
+    """Start the node that is configured on this machine.
+
+    It runs until you press Ctrl-C, like `twistd -n dynamo --conf FILE`. If DYNAMO_LISTEN_API and
+    other variables have all its settings, it needs no file.
+    """
+    if conf is None:
+        try:
+            conf = find_conf()
+        except Failure:
+            if not os.environ.get("DYNAMO_LISTEN_API"):
+                raise
+            run_node(None)
+        _refuse_service(conf)
+        click.echo(f"Starting the node of {conf}. Ctrl-C stops it.", err=True)
+    run_node(conf)
+
+
+def _refuse_service(conf: str) -> None:
+    """Raise `Failure` if systemd runs this node. It could not use the files of another user."""
+    with suppress(OSError):
+        if os.path.abspath(conf) in Path(UNIT_FILE).read_text(errors="replace").split():
+            raise Failure(
+                f"The node of {conf} is a service. This starts it:\n    systemctl start dynamo\n"
+                "To run it here nevertheless, name the file with --conf.",
+                WRONG_USE,
+            )
