@@ -77,7 +77,7 @@ class Machine:
         self._closing.callback(started.kill)
         return started
 
-    def run(self, command: str) -> str:
+    def run(self, command: str, seconds: float = 60) -> str:
         """Run a command to its end, and return what it prints."""
         done = subprocess.run(
             [*self.enter, "sh", "-ec", command],
@@ -85,7 +85,7 @@ class Machine:
             env=self.env,
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=seconds,
             check=False,
         )
         assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"

@@ -46,13 +46,14 @@ def read_sections(page: Path) -> dict[str, list[Step]]:
     """Return the steps of a page by the heading of their section."""
     _, *parts = re.split(r"^## (.+)\n", page.read_text(), flags=re.MULTILINE)
     return {
-        heading: [
-            Step(re.sub(r"\n> ?", "\n", command), output)
-            for block in _BLOCK.findall(text)
-            for command, output in _STEP.findall(block)
-        ]
+        heading: [step for block in _BLOCK.findall(text) for step in read_steps(block)]
         for heading, text in zip(parts[::2], parts[1::2], strict=True)
     }
+
+
+def read_steps(block: str) -> list[Step]:
+    """Return the steps of one transcript."""
+    return [Step(re.sub(r"\n> ?", "\n", typed), shown) for typed, shown in _STEP.findall(block)]
 
 
 def make_script(steps: list[Step]) -> str:
