@@ -1,4 +1,4 @@
-"""The cores that this process may use: their number for `node.processes: auto`, and its own one."""
+"""The cores and the memory that `node.processes: auto` may use, and the own core of a process."""
 
 from __future__ import annotations
 
@@ -30,24 +30,37 @@ def find_own_core(allowed: Set[int], processes: int, index: int) -> int | None:
     return sorted(allowed)[index] if index < processes == len(allowed) else None
 
 
+def find_memory_limit(root: Path = Path("/")) -> int | None:
+    """Return the bytes of memory that the control groups of this process allow, or None for any."""
+    limits = []
+    for folder in _group_folders(root, "memory"):
+        for name in ("memory.max", "memory.limit_in_bytes"):
+            with suppress(OSError, ValueError):  # A group without a limit may have "max".
+                limits.append(int((folder / name).read_text()))
+    return min(limits, default=None)
+
+
 def _quotas(root: Path) -> Iterator[float]:
-    """Yield the limit in cores of each control group of this process, and of those above them."""
-    try:
-        lines = (root / "proc/self/cgroup").read_text().splitlines()
-    except (OSError, UnicodeError):
-        return
-    for _, controllers, path in (line.split(":", 2) for line in lines):
-        files: tuple[str, ...] = ("cpu.max",)
-        if "cpu" in controllers.split(","):  # Version 1 has a tree for each controller.
-            files = ("cpu.cfs_quota_us", "cpu.cfs_period_us")
-        elif controllers:
-            continue
-        group = PurePosixPath(path.lstrip("/"))
-        for each in (group, *group.parents):
-            folder = root / "sys/fs/cgroup" / controllers / each
+    """Yield the limit in cores of each control group that has one."""
+    for folder in _group_folders(root, "cpu"):
+        for files in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
             # A group without a limit has "max" or -1 for its quota, or lacks the files.
             with suppress(OSError, ValueError):
                 words = " ".join((folder / name).read_text() for name in files).split()
                 quota, period = map(int, words)
                 if quota > 0:
                     yield quota / period
+
+
+def _group_folders(root: Path, controller: str) -> Iterator[Path]:
+    """Yield the folders of the control groups of this process, and of those above them."""
+    try:
+        lines = (root / "proc/self/cgroup").read_text().splitlines()
+    except (OSError, UnicodeError):
+        return
+    for _, controllers, path in (line.split(":", 2) for line in lines):
+        # Version 1 has a tree for each controller. Version 2 has one for all, and names none.
+        if not controllers or controller in controllers.split(","):
+            group = PurePosixPath(path.lstrip("/"))
+            for each in (group, *group.parents):
+                yield root / "sys/fs/cgroup" / controllers / each

@@ -7,6 +7,7 @@ values that do not go together. Only the first error is reported.
 from __future__ import annotations
 
 import difflib
+import math
 import os
 import re
 from collections.abc import Mapping
@@ -17,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.cores import count_cores
+from dynamo.config.cores import count_cores, find_memory_limit
 from dynamo.config.schema import Address, Config, ConfigError, LimitsConfig, MemberTlsConfig
 from dynamo.config.validation import (
     ADDRESS_SYNTAX,
@@ -33,6 +34,9 @@ from dynamo.config.webhooks import read_webhooks
 from dynamo.core.input.text import has_variable
 from dynamo.core.input.values import Misread, describe_type, read_values
 from dynamo.core.ring.hosts import PROCESSES_MAX
+
+PROCESS_BYTES = 100 * 1024**2
+"""Memory that `auto` reckons with for each process and for their supervisor, besides bodies."""
 
 _SECTIONS = {
     section.name: tuple(field.name for field in msgspec.structs.fields(section.type))
@@ -139,13 +143,23 @@ def _split_entry(entry: object) -> list[object]:
 
 def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
     """Replace `auto` by a number. Raise the default of the memory if the processes need more."""
+    given = limits.get("memory_bytes")
+
+    def for_bodies(count: int) -> int:
+        default = max(LimitsConfig().memory_bytes, count * MEMORY_BYTES_MIN)
+        return given if isinstance(given, int) else default
+
     if node.get("processes") == "auto":
-        memory = limits.get("memory_bytes")
-        fit = memory // MEMORY_BYTES_MIN if isinstance(memory, int) else PROCESSES_MAX
-        node["processes"] = max(1, min(count_cores(), fit, PROCESSES_MAX))
+        allowed = find_memory_limit() or math.inf
+        fitting = (
+            count
+            for count in range(2, min(count_cores(), PROCESSES_MAX) + 1)
+            if count * MEMORY_BYTES_MIN <= for_bodies(count)
+            and for_bodies(count) + (count + 1) * PROCESS_BYTES <= allowed
+        )
+        node["processes"] = max(fitting, default=1)
     if isinstance(count := node.get("processes"), int):
-        needed = max(LimitsConfig().memory_bytes, count * MEMORY_BYTES_MIN)
-        limits.setdefault("memory_bytes", needed)
+        limits.setdefault("memory_bytes", for_bodies(count))
 
 
 def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:

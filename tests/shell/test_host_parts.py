@@ -51,13 +51,14 @@ def test_the_members_of_a_host_share_its_limits_and_have_ports_of_their_own() ->
 def test_the_memory_suffices_for_all_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The default grows with them. A given limit bounds `auto`, and refuses a number."""
     monkeypatch.setattr(parsing, "count_cores", lambda: 16)
+    monkeypatch.setattr(parsing, "find_memory_limit", lambda: None)
     assert host_config("auto").limits.memory_bytes == 512 * MIB
     assert host_config("auto", limits={"memory_bytes": 100 * MIB}).node.processes == 3
     with pytest.raises(ConfigError, match="too little for 4 processes"):
         host_config(4, limits={"memory_bytes": 100 * MIB})
 
 
-@pytest.mark.parametrize("count", [0, -1, 65, 10**30, 1.5, True, None, "all", "2", [2]])
+@pytest.mark.parametrize("count", [0, -1, 65, 10**30, 1.5, True, None, "all", [2]])
 def test_a_wrong_number_of_processes_is_refused_in_words(count: object) -> None:
     with pytest.raises(ConfigError, match=r"node\.processes: .* from 1 to 64, or auto; use"):
         host_config(count)
@@ -77,11 +78,35 @@ def test_auto_counts_the_cores_within_the_quota(
     group: str, files: dict[str, str], count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(8)))
+    write_groups(tmp_path, group, files)
+    assert cores.count_cores(tmp_path) == count
+
+
+@pytest.mark.parametrize(
+    ("group", "files", "count"),
+    [
+        ("0::/a", {"a/memory.max": "max"}, 16),
+        ("0::/", {"memory.max": 512 * MIB}, 1),
+        ("0::/a/b", {"a/b/memory.max": 4096 * MIB, "a/memory.max": 1024 * MIB}, 6),
+        ("0::/", {"memory.max": 2048 * MIB}, 14),
+        ("5:memory:/x", {"memory/memory.limit_in_bytes": 1024 * MIB}, 6),
+        ("5:memory:/x", {"memory/x/memory.limit_in_bytes": 2**63 - 4096}, 16),
+    ],
+)
+def test_auto_starts_no_more_processes_than_the_memory_of_a_container_holds(
+    group: str, files: Any, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_groups(tmp_path, group, files)
+    monkeypatch.setattr(parsing, "count_cores", lambda: 16)
+    monkeypatch.setattr(parsing, "find_memory_limit", lambda: cores.find_memory_limit(tmp_path))
+    assert host_config("auto").node.processes == count
+
+
+def write_groups(root: Path, group: str, files: dict[str, Any]) -> None:
     given = {"proc/self/cgroup": group, **{f"sys/fs/cgroup/{n}": text for n, text in files.items()}}
     for name, text in given.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{text}\n")
-    assert cores.count_cores(tmp_path) == count
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{text}\n")
 
 
 def test_a_claimed_port_takes_the_processes_of_its_host_and_no_other_node() -> None:
