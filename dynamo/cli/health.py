@@ -129,6 +129,10 @@ def processes_of(member: Json) -> list[Json]:
     return [process for process in member.get("processes") or (member,) if belongs(process)]
 
 
+def _joins(process: Json) -> bool:
+    return bool(process["liveness"] == "alive" and process["role"] == "joining")
+
+
 def _missing_processes(member: Json) -> list[str]:
     return [process["name"] for process in processes_of(member) if process["liveness"] != "alive"]
 
@@ -201,6 +205,8 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
         found.append(f"{names(keepers)} {verb} {plural(hints, 'write')} for others.")
     if change:
         found.append(change_text(change))
+    elif joining := [p["name"] for m in members for p in processes_of(m) if _joins(p)]:
+        found.append(change_text({"joining": joining}))  # The change is about to begin.
     return found
 
 

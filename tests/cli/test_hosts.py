@@ -30,6 +30,12 @@ def test_wait_waits_for_every_process(store: FakeStore) -> None:
     assert "The process n2/2 is away." in result.stderr
 
 
+def test_wait_waits_for_a_process_whose_join_has_not_begun(store: FakeStore) -> None:
+    add_host(store, role="joining")
+    result = run_command("wait", "--timeout", "3", url=store.url)
+    assert (result.exit_code, "n2/2 joins." in result.stderr) == (1, True)
+
+
 def test_a_process_cannot_be_taken_out_alone(store: FakeStore) -> None:
     add_host(store)
     result = run_command("ring", "remove", "n2/2", "--yes", url=store.url)
