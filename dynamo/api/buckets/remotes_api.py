@@ -18,6 +18,9 @@ from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
 from dynamo.core.delivery.addresses import parse_url
 from dynamo.core.delivery.mirrors import Remote, bad_mirror, check_bucket_there, check_remote_name
+from dynamo.core.input.keys import StoreKey
+from dynamo.core.input.pem import read_certificates
+from dynamo.core.input.values import RATE
 from dynamo.core.versions.names import check_bucket, check_prefix
 from dynamo.delivery.copying.mirrors import Mirrors
 from dynamo.delivery.trust import read_authorities
@@ -43,13 +46,16 @@ class _NewRemote(msgspec.Struct, forbid_unknown_fields=True):
     """The id of an access key of that store, "" if it needs none."""
 
     secret: str = ""
+    session_token: str = ""
+    """The third part of a temporary key."""
+
     region: str | UnsetType = UNSET
     """That of a new remote is us-east-1."""
 
     ca: str | UnsetType = UNSET
     """The certificates to trust, in PEM. "" stands for those of the system."""
 
-    bytes_per_second: Annotated[int, Meta(ge=RATE_MIN, le=10**15)] | UnsetType | None = UNSET
+    bytes_per_second: Annotated[int, RATE, Meta(ge=RATE_MIN, le=10**15)] | UnsetType | None = UNSET
     """The bandwidth of each mirror. null takes the limit away."""
 
     only_for: str | None = None
@@ -130,9 +136,11 @@ class RemotesApi:
             raise bad_mirror(f"The URL {error}.") from None
         if url.path != "/":
             raise bad_mirror("The URL of a remote has no path. A mirror names its bucket there.")
+        ca = wanted.ca
         try:
-            if wanted.ca:
-                read_authorities(wanted.ca)
+            if ca:
+                ca = read_certificates(ca.encode())
+                read_authorities(ca)
         except ValueError as error:
             raise bad_mirror(f"ca {error}.") from None
         old = known or Remote(url=url.origin)
@@ -140,21 +148,29 @@ class RemotesApi:
             old,
             url=url.origin,
             region=_named(wanted.region, old.region),
-            ca=_named(wanted.ca, old.ca),
+            ca=_named(ca, old.ca),
             bytes_per_s=_named(wanted.bytes_per_second, old.bytes_per_s) or 0,
         )
         if not re.fullmatch(r"[\w-]{1,64}", remote.region, re.ASCII):
             raise bad_mirror("A region has letters, digits and hyphens, as in eu-west-1.")
-        if wanted.key_id is UNSET and not wanted.secret:
+        if wanted.key_id is UNSET and not (wanted.secret or wanted.session_token):
             if old.key_id and old.url != remote.url:
                 raise bad_mirror("A key is not sent to a new address unasked. Give the key again.")
             return remote
         key_id = _named(wanted.key_id, "")
-        has_key = bool(re.fullmatch("[!-+.0-~-]+", key_id) and wanted.secret)
-        if not has_key and (key_id or wanted.secret):
-            raise bad_mirror("A key has an id without spaces, commas and slashes, and a secret.")
+        _check_key(StoreKey(key_id, wanted.secret, wanted.session_token))
         remote = replace(remote, key_id=key_id, secret=b"")
-        return await self.mirrors.remotes.with_secret(remote, wanted.secret)
+        return await self.mirrors.remotes.with_secret(remote, wanted.secret, wanted.session_token)
+
+
+def _check_key(key: StoreKey) -> None:
+    """Raise `BadRequest` unless a key is empty, or a request can be signed with it."""
+    if any(key) and not (key.id and key.secret):
+        raise bad_mirror("A key has an id and a secret. Give both, as key_id and secret.")
+    if "," in key.id or not key.id.isprintable():
+        raise bad_mirror("key_id has a comma or a control character, which no signature can carry.")
+    if "\0" in key.secret or not re.fullmatch("[!-~]*", key.session_token):
+        raise bad_mirror("secret or session_token has a character that no key has. Copy it again.")
 
 
 def _named(value: T | UnsetType, old: T) -> T:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -9,49 +10,63 @@ from typing import Any
 import click
 
 from dynamo.cli.failure import NOT_THERE, WRONG_USE, Failure
-from dynamo.cli.login import read_ca, read_variable
+from dynamo.cli.login import read_ca
 from dynamo.cli.node_client import quoted
-from dynamo.cli.quantities import SIZE
+from dynamo.cli.quantities import RATE
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import print_table
 from dynamo.cli.verb_names import GroupWithOtherNames
 from dynamo.cli.words import MISSING, names, printable, size
+from dynamo.core.input.keys import StoreKey, read_store_key
 
 KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
+_VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 
 def with_remote(verb: Callable[..., Any]) -> Callable[..., Any]:
     """Give a verb the options that describe a remote, for `read_remote`."""
-    limit = "Send at most so much per second for each mirror, such as 10MB."
+    limit = "Send at most so much per second for each mirror, such as 10MB. 0 ends the limit."
     ca = "The certificate authority of the other store, if the nodes do not trust it anyway."
     for option in (
-        click.option("--region", help="The region of the other store.  [default: us-east-1]"),
+        click.option("--region", help="The region of the other store, if it does not tell it."),
         click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
-        click.option("--limit", type=SIZE, metavar="SIZE", help=limit),
+        click.option("--limit", type=RATE, metavar="SIZE", help=limit),
     ):
         verb = option(verb)
     return verb
 
 
 def read_remote(url: str, region: str | None, ca: str | None, limit: int | None) -> dict[str, Any]:
-    """Return the body that describes a remote. Ask for its key unless the variable has it."""
-    key = read_variable(KEY_VARIABLE)
-    if not key and sys.stdin.isatty():
-        question = "Access key for the other store (ID.SECRET, or nothing if it needs none)"
-        key = click.prompt(question, "", hide_input=True, show_default=False, err=True).strip()
-    key_id, _, secret = key.partition(".")
-    if key and not (key_id and secret):
-        raise Failure(
-            "Write the key of the other store as its id, a dot and its secret.", WRONG_USE
-        )
-    return {
-        "url": url,
-        "key_id": key_id,
-        "secret": secret,
-        "region": region or "us-east-1",
-        "ca": read_ca(ca) if ca else "",
-        "bytes_per_second": limit,
-    }
+    """Return the body that describes a remote. It has only what the user has named."""
+    body: dict[str, Any] = {"url": url}
+    if key := _read_key():
+        body |= {"key_id": key.id, "secret": key.secret}
+        body |= {"session_token": key.session_token} if key.session_token else {}
+    if region is not None:
+        body["region"] = region
+    if ca is not None:
+        body["ca"] = read_ca(ca)
+    if limit is not None:
+        body["bytes_per_second"] = limit or None
+    return body
+
+
+def _read_key() -> StoreKey | None:
+    """Return the key for the other store. Ask for it unless the variable has it."""
+    text, token = (os.environ.get(name, "").strip("\ufeff \t\r\n") for name in _VARIABLES)
+    if not text and sys.stdin.isatty():
+        question = "Access key for the other store (ID.SECRET; nothing to set no new one)"
+        text = click.prompt(question, "", hide_input=True, show_default=False, err=True).strip()
+    if not (text or token):
+        return None
+    try:
+        key = read_store_key(text)
+    except ValueError as error:
+        raise Failure(f"{KEY_VARIABLE} {error}.", WRONG_USE) from None
+    if not "".join((*key, token)).isprintable():
+        why = "The key has a character that no key has, such as a line break. Copy it again."
+        raise Failure(why, WRONG_USE)
+    return key._replace(session_token=key.session_token or token)
 
 
 def rate(bytes_per_second: int | None) -> str:
@@ -73,7 +88,8 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
     """Allow a store for all buckets, or give a remote another address, key or limit.
 
     URL is the address of its S3 API. The key for it is taken from DYNAMO_REMOTE_KEY (ID.SECRET), or
-    you are asked. Each owner of a bucket can then write wherever that key can.
+    you are asked. A temporary key also needs DYNAMO_REMOTE_SESSION_TOKEN. Each owner of a bucket
+    can then write wherever that key can.
     """
     body = read_remote(url, **options)
     answer = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)

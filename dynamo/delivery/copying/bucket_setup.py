@@ -4,23 +4,38 @@ from __future__ import annotations
 
 from functools import partial
 
+from dynamo.coordinator.secrets.encryption import default_key
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import versioning_of
+from dynamo.delivery.copying.habits import LOCKS, Habits
+from dynamo.delivery.copying.probing import StoreProber
+from dynamo.delivery.copying.refusals import StoreRefused, StoreRequest
 from dynamo.delivery.copying.remote_bucket import RemoteBucket, make_payload, xml_in
-from dynamo.delivery.copying.uploading import Uploader
+from dynamo.delivery.copying.signing import USUAL_REGION
 from dynamo.delivery.exchange import TargetAnswer
+from dynamo.delivery.targets import DeliveryFailed
+
+_PROBE_NAME = "dynamo-probe"
+"""The name of the uploads that a new mirror begins and aborts."""
 
 _ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
 async def greet(target: RemoteBucket, resource: str) -> TargetAnswer | None:
     """Return the greeting of a cluster or the listing of another store. None means no bucket."""
-    listing = {"list-type": "2", "max-keys": "1"}
+    listing = {"list-type": "2", "max-keys": "1"} | (
+        {"prefix": target.prefix} if target.prefix else {}
+    )
     answer = await target.ask("GET", query={resource: "", **listing}, accept=(400, 404, 501))
     if answer.status in (400, 501):
         answer = await target.ask("GET", query=listing, accept=(404,))
-    return None if answer.status == 404 and b"NoSuchBucket" in answer.body else answer
+    if answer.status != 404:
+        return answer
+    error = StoreRefused(answer, StoreRequest("GET"))
+    if error.store_code != "NoSuchBucket":
+        raise error
+    return None
 
 
 async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
@@ -35,11 +50,47 @@ async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
     return answer.status < 300
 
 
+async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
+    """Return a sentence for each thing that copies in a store of another kind will lack."""
+    limits, prober, key = [], StoreProber(target), f"{target.prefix}{_PROBE_NAME}"
+    if versioning_of(source.properties) and not has_versions:
+        limits.append(f"It gets only the current versions. {await _explain_versioning(target)}")
+    if can_lock(source.properties):
+        limits.append("The copies get no locks, except for a default retention of that bucket.")
+    try:
+        if not await prober.can_tag(key, {"a": "b"}):
+            limits.append(
+                "The copies get no tags: the store has none, or the key may not set them."
+            )
+        if default_key(source) is not None:
+            await prober.find_encryption(key)
+    except DeliveryFailed as error:
+        limits.append(f"Files may be refused. {error}")
+    return limits
+
+
+async def _explain_versioning(target: RemoteBucket) -> str:
+    try:
+        told = xml_in(await target.ask("GET", query={"versioning": ""}))
+    except DeliveryFailed as error:
+        return str(error)
+    if told.findtext("Status") == "Suspended":
+        return "Versioning is suspended there."
+    return "The store keeps no versions, or the key may not switch them on."
+
+
 async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
     """Make the bucket, with object lock if `source` has it and the store can."""
-    where = f"<LocationConstraint>{target.remote.region}</LocationConstraint>"
+    region = target.signer.region
+    where = f"<LocationConstraint>{region}</LocationConstraint>"
     text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
-    body = make_payload(b"" if target.remote.region == "us-east-1" else text.encode())
-    locks = {b"x-amz-bucket-object-lock-enabled": b"true"} if can_lock(source.properties) else {}
-    ask = partial(target.ask, "PUT", body=body, accept=(409,))
-    await Uploader(target).as_far_as_known(ask, locks)
+    locks = {LOCKS: b"true"} if can_lock(source.properties) else {}
+    ask, send = partial(target.ask, "PUT", accept=(409,)), Habits(target).send
+    try:
+        body = make_payload(b"" if region == USUAL_REGION else text.encode())
+        await send("make", partial(ask, body=body), locks)
+    except StoreRefused as error:
+        # Ceph takes any region in a signature, but here only the name of a zone group.
+        if error.store_code != "InvalidLocationConstraint":
+            raise
+        await send("make", ask, locks)

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import re
 from collections.abc import AsyncGenerator, Callable, Container, Mapping
 from contextlib import aclosing, suppress
-from datetime import UTC, datetime
-from html import unescape
 from typing import NamedTuple
-from urllib.parse import quote, unquote_plus, urlencode
+from urllib.parse import quote, urlencode
 from xml.etree.ElementTree import Element
 
 import attrs
@@ -19,35 +16,34 @@ from twisted.internet.task import deferLater
 
 from dynamo.coordinator.bodies.unfinished_uploads import PARTS_MAX
 from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.core.access.signature_v4 import (
-    ALGORITHM,
-    ClientSignature,
-    RequestLine,
-    sign,
-    signing_key,
-)
+from dynamo.core.access.signature_v4 import RequestLine
 from dynamo.core.delivery.mirrors import Remote
+from dynamo.core.input.keys import StoreKey
+from dynamo.delivery.copying.listing import PAGE, Listed, make_query, mark_start, read_page
+from dynamo.delivery.copying.refusals import StoreRefused, StoreRequest, is_error
+from dynamo.delivery.copying.signing import StoreSigner, guess_region
 from dynamo.delivery.exchange import TargetAnswer
 from dynamo.delivery.outbound import TargetClient
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.wire.xml_tree import read_tree
 
+__all__ = ["PAGE", "Listed", "StoreRefused"]
+
 HELD_BYTES_MAX = 8 * 1024 * 1024
 """Size of the largest body that waits in memory. A larger one is read twice."""
 
 ANSWER_BYTES_MAX = 4 * 1024 * 1024
-PAGE = 250
-"""Entries on one page of a listing."""
+
+EMPTY_PAGES_MAX = 10_000
+"""Pages without a file that a listing may have in a row, as behind many delete markers."""
+
+COMPLETION_S = 1200.0
+"""Seconds that a store may take to join the parts of an upload."""
+
+PAUSES_S = (0.2, 1.0, 5.0)
+"""The pauses before a request that is safe to repeat is sent again after an internal error."""
 
 _SLICES_PER_S = 10
-_SHOWN_CHARS_MAX = 300
-_OF_ALL_FILES = frozenset(
-    (
-        *("NoSuchBucket", "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken"),
-        *("RequestTimeTooSkewed", "AuthorizationHeaderMalformed", "QuotaExceeded"),
-    )
-)
-"""The codes of errors that any other file would get too."""
 
 Headers = Mapping[bytes, bytes]
 Pieces = Callable[[], AsyncGenerator[bytes, None]]
@@ -89,44 +85,26 @@ def piece_bytes(size: int) -> int:
 NOTHING = make_payload(b"")
 
 
-class Listed(NamedTuple):
-    """A file, a version or a delete marker in a listing."""
-
-    key: str
-    id: str
-    is_marker: bool
-    is_latest: bool
-    modified: str
-    etag: str = ""
-    size: int = 0
-
-
-class StoreRefused(DeliveryFailed):
-    """An answer with the status of an error."""
-
-    def __init__(self, answer: TargetAnswer) -> None:
-        self.status = answer.status
-        self.store_code, said = (_find(answer.body, name) for name in (b"Code", b"Message"))
-        text = f"The other store has answered {answer.status} {self.store_code}".strip()
-        text += f": {said.rstrip('.')}." if said else "."
-        if region := answer.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"):
-            text += f" The region of its bucket is {region[:40]!r}."
-        is_busy = answer.status in (429, 502, 503, 504, 507) or 300 <= answer.status < 400
-        super().__init__(text, is_down=is_busy or self.store_code in _OF_ALL_FILES)
-
-
 @attrs.define(eq=False)
 class RemoteBucket:
     """The bucket `name` at a remote."""
 
     client: TargetClient
     remote: Remote
-    find_secret: Callable[[Remote], str]
+    find_secret: Callable[[Remote], StoreKey]
     name: str
     clock: IReactorTime
     wall_ms: Callable[[], int]
+    prefix: str = ""
+    """Begins the names of all copies. The key may have no rights outside of it."""
+
+    signer: StoreSigner = attrs.field(init=False)
     _free_at: float = 0.0
     """The time from which on the limit of the bandwidth allows more bytes."""
+
+    def __attrs_post_init__(self) -> None:
+        url = self.client.url
+        self.signer = StoreSigner(url, guess_region(url, self.remote.region), self.wall_ms)
 
     async def ask(
         self,
@@ -142,46 +120,55 @@ class RemoteBucket:
 
         Raise `StoreRefused` for an error whose status is not in `accept`, else `DeliveryFailed`.
         """
-        path = quote(f"/{self.name}/{key}" if key else f"/{self.name}").encode()
-        asked = urlencode(query, quote_via=quote).encode()
-        fields = {**headers, b"x-amz-content-sha256": body.sha256.hex().encode()}
-        if body.size:
-            fields[b"content-md5"] = base64.b64encode(body.md5)
-        if self.remote.key_id:
-            fields = self._signed(RequestLine(method.encode(), path, asked, fields))
-        pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
-        try:
-            answer = await self.client.request(
-                method.encode(),
-                path + b"?" + asked if asked else path,
-                fields,
-                body.data if is_quick and isinstance(body.data, bytes) else pieces,
-                length=body.size,
-                answer_bytes_max=ANSWER_BYTES_MAX,
-            )
-        finally:
-            with suppress(RuntimeError):  # The connection still reads it, and will end it.
-                await pieces.aclose()
-        if answer.status >= 300 and answer.status not in accept:
-            raise StoreRefused(answer)
+        store_key = self.find_secret(self.remote)
+        asked = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
+        # A second PUT or DELETE of a file could add a second version.
+        pauses = [*PAUSES_S] if method in ("GET", "HEAD") or "uploadId" in query else []
+        is_corrected = False
+        while True:
+            answer = await self._exchange(asked, headers, body, store_key)
+            if answer.status < 300 and not (method != "GET" and is_error(answer.body)):
+                break
+            error = StoreRefused(answer, asked)
+            if not is_corrected and self.signer.learn_from(error):
+                is_corrected = True
+            elif error.status == 500 and pauses:
+                await deferLater(self.clock, pauses.pop(0))  # type: ignore[arg-type]
+            elif answer.status in accept and not (error.is_down and answer.status in (400, 403)):
+                break
+            else:
+                raise error
         if answer.is_cut:
             raise DeliveryFailed("The answer of the other store is too long, or has broken off.")
         return answer
 
-    def _signed(self, line: RequestLine) -> dict[bytes, bytes]:
-        """Return the headers of a request with its signature."""
-        now = datetime.fromtimestamp(self.wall_ms() / 1000, UTC)
-        time = now.strftime("%Y%m%dT%H%M%SZ").encode()
-        scope = b"%b/%b/s3/aws4_request" % (time[:8], self.remote.region.encode())
-        fields = {**line.fields, b"x-amz-date": time}
-        covered = {**fields, b"host": self.client.url.authority.encode()}
-        names, key_id = tuple(sorted(covered)), self.remote.key_id
-        draft = ClientSignature(key_id, time, scope, names, b"", fields[b"x-amz-content-sha256"])
-        text = draft.describe(RequestLine(line.method, line.path, line.query, covered))
-        value = sign(signing_key(self.find_secret(self.remote), scope), text["StringToSign"])
-        said = (ALGORITHM, key_id.encode(), scope, b";".join(names), value)
-        fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % said
-        return fields
+    async def _exchange(
+        self, asked: StoreRequest, headers: Headers, body: Payload, store_key: StoreKey
+    ) -> TargetAnswer:
+        method = asked.method.encode()
+        path = quote(f"/{self.name}/{asked.key}" if asked.key else f"/{self.name}").encode()
+        query = urlencode(asked.query, quote_via=quote).encode()
+        fields = {**headers, b"x-amz-content-sha256": body.sha256.hex().encode()}
+        # A bucket with a default retention wants the digest even of an empty file.
+        if body.size or (method == b"PUT" and asked.key):
+            fields[b"content-md5"] = base64.b64encode(body.md5)
+        if store_key.id:
+            fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
+        pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
+        is_completion = method == b"POST" and "uploadId" in asked.query
+        try:
+            return await self.client.request(
+                method,
+                path + b"?" + query if query else path,
+                fields,
+                body.data if is_quick and isinstance(body.data, bytes) else pieces,
+                length=body.size,
+                answer_bytes_max=ANSWER_BYTES_MAX,
+                answer_s=COMPLETION_S if is_completion else None,
+            )
+        finally:
+            with suppress(RuntimeError):  # The connection still reads it, and will end it.
+                await pieces.aclose()
 
     async def _paced(self, body: Payload) -> AsyncGenerator[bytes, None]:
         """Yield a body no faster than all requests together may send."""
@@ -203,44 +190,58 @@ class RemoteBucket:
     async def head(self, key: str, version_id: str = "") -> TargetAnswer:
         """Return the headers of a file or of a version. The status is 404 if it is missing."""
         query = {"versionId": version_id} if version_id else {}
-        return await self.ask("HEAD", key, query, accept=(404,))
+        answer = await self.ask("HEAD", key, query, accept=(400, 403, 404))
+        if answer.status not in (400, 403):
+            return answer
+        # Such an answer has no body. That of a listing says if the access key is the cause.
+        is_listed = await self.is_listed(key)
+        # To a key with rights for one prefix, some stores deny that a file is missing.
+        if answer.status == 403 and not (is_listed or version_id):
+            return answer._replace(status=404)
+        raise StoreRefused(answer, StoreRequest("HEAD", key, query, self.remote.key_id))
+
+    async def is_listed(self, key: str) -> bool:
+        """Return True if the listing of current files has just this name."""
+        listed, _ = await self.list_page(key, ("", ""), with_versions=False)
+        return any(each.key == key for each in listed)
 
     async def put_part(self, key: str, upload_id: str, number: int, body: Payload) -> TargetAnswer:
         """Store a part of an upload."""
         query = {"partNumber": str(number), "uploadId": upload_id}
         return await self.ask("PUT", key, query, body=body)
 
+    async def abort_upload(self, key: str, upload_id: str) -> None:
+        """Abort an upload in parts."""
+        if upload_id:  # Without one, the request could delete the file.
+            await self.ask("DELETE", key, {"uploadId": upload_id})
+
     async def list_page(
         self, prefix: str, after: tuple[str, str], *, with_versions: bool
     ) -> tuple[list[Listed], bool]:
-        """Return the entries behind a key and the id of a version, and True if more follow."""
-        query = {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url"}
-        if with_versions:
-            marks = {"key-marker": after[0], "version-id-marker": after[1]}
-            query |= {"versions": "", **{name: text for name, text in marks.items() if text}}
-        else:
-            query |= {"list-type": "2", **({"start-after": after[0]} if after[0] else {})}
-        root = xml_in(await self.ask("GET", query=query))
-        decode = unquote_plus if root.findtext("EncodingType") == "url" else str
-        found = [
-            Listed(
-                decode(each.findtext("Key", "")),
-                each.findtext("VersionId", ""),
-                each.tag == "DeleteMarker",
-                each.findtext("IsLatest") == "true",
-                each.findtext("LastModified", ""),
-                each.findtext("ETag", "").strip('"'),
-                int(size) if (size := each.findtext("Size", "")).isdecimal() else 0,
-            )
-            for each in root
-            if each.tag in ("Contents", "Version", "DeleteMarker")
-        ]
-        return found, bool(found) and root.findtext("IsTruncated") == "true"
+        """Return the entries behind a key and the id of a version, and True if more follow.
+
+        The list is empty only at the end.
+        """
+        query = make_query(prefix, with_versions=with_versions)
+        start = mark_start(*after, with_versions=with_versions)
+        for _ in range(EMPTY_PAGES_MAX):
+            root = xml_in(await self.ask("GET", query=query | start))
+            if not root.tag.startswith("List"):
+                raise _not_a_store()
+            entries, following = read_page(root, with_versions=with_versions)
+            # Some stores begin with the file that they should have passed.
+            found = [each for each in entries if after[1] or each.key > after[0]]
+            if found or following is None:
+                return found, following is not None
+            if following == start:
+                break
+            start = following
+        raise DeliveryFailed("The listing of the other store does not end, so it cannot be read.")
 
 
 def etag_in(answer: TargetAnswer) -> str:
     """Return the ETag in the headers of an answer, without quotes."""
-    return answer.headers.get(b"etag", b"").decode("latin-1").strip('"')
+    return answer.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
 
 
 def xml_in(answer: TargetAnswer) -> Element:
@@ -248,8 +249,7 @@ def xml_in(answer: TargetAnswer) -> Element:
     try:
         root = read_tree(answer.body.lstrip())
     except ValueError:
-        why = "The answer is not that of an S3 store. Check the port in the URL."
-        raise DeliveryFailed(why, is_down=True) from None
+        raise _not_a_store() from None
     if root.tag == "Error":
         raise StoreRefused(answer)
     return root
@@ -259,8 +259,6 @@ async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
     yield data
 
 
-def _find(body: bytes, name: bytes) -> str:
-    """Return the text of an element in an error, as far as people can read it."""
-    found = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
-    text = unescape(found[1].decode("utf-8", "replace")) if found else ""
-    return "".join(sign if sign.isprintable() else " " for sign in text)
+def _not_a_store() -> DeliveryFailed:
+    why = "The answer is not that of an S3 store. Check the port in the URL."
+    return DeliveryFailed(why, is_down=True)

@@ -10,12 +10,16 @@ import msgspec
 from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.coordinator.secrets.sealing_key import SealingKeys
 from dynamo.core.delivery.mirrors import REMOTE_MARK, Remote
+from dynamo.core.input.keys import StoreKey
 from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.errors import NoSuchBucket, NotOffered, NotReady
 from dynamo.storage.state.node_state import BucketTable
-from dynamo.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
 from dynamo.wire.sealed_secret import NONCE_BYTES, seal, unseal
+
+_BEFORE_TOKEN = "\0"
+"""Parts the secret of a temporary key from its session token, which are sealed together."""
 
 _remote = msgspec.msgpack.Decoder(Remote)
 
@@ -46,28 +50,35 @@ class Remotes:
             self._all = table.digest(), read_remotes(table)
         return self._all[1]
 
-    async def with_secret(self, remote: Remote, secret: str) -> Remote:
+    async def with_secret(self, remote: Remote, secret: str, session_token: str = "") -> Remote:
         """Return a remote with the secret of its key, which no other address can use."""
         if not secret:
             return remote
+        if session_token:
+            self._require(TWIN_TRIES, "Temporary keys need release 0.4")
+            secret += _BEFORE_TOKEN + session_token
         nonce = self.sealing.random_bytes(NONCE_BYTES)
         sealed = seal(await self.sealing.make(), remote.url, secret, nonce)
         return msgspec.structs.replace(remote, secret=sealed)
 
-    def secret_of(self, remote: Remote) -> str:
-        """Return the secret of a remote's key. Raise `NotReady` if this node cannot decrypt it."""
+    def secret_of(self, remote: Remote) -> StoreKey:
+        """Return the key of a remote. Raise `NotReady` if this node cannot decrypt it."""
         if not remote.secret:
-            return ""
+            return StoreKey(remote.key_id, "")
         for key in self.sealing.all():
-            if (secret := unseal(key, remote.url, remote.secret)) is not None:
-                return secret
+            if (text := unseal(key, remote.url, remote.secret)) is not None:
+                secret, _, session_token = text.partition(_BEFORE_TOKEN)
+                return StoreKey(remote.key_id, secret, session_token)
         raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
+
+    def _require(self, version: int, what: str) -> None:
+        if older := self.buckets.view.protocol.members_before(version):
+            hosts = ", ".join(hosts_of(older))
+            raise NotOffered(f"{what} or later on all nodes. Upgrade {hosts}.")
 
     async def store(self, name: str, remote: Remote) -> None:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
-        if older := self.buckets.view.protocol.members_before(HOSTS_AND_FEEDS):
-            hosts = ", ".join(hosts_of(older))
-            raise NotOffered(f"Mirrors need release 0.3 or later on all nodes. Upgrade {hosts}.")
+        self._require(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
         content = BucketProperties(entry=msgspec.msgpack.encode(remote))
         await self.buckets.make(REMOTE_MARK + name, content, change=True)
 

@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from html import escape
 from itertools import accumulate, pairwise
-from urllib.parse import quote, urlencode
+from typing import Literal
 
 import attrs
 
 from dynamo.coordinator.secrets.encryption import key_kind
 from dynamo.core.retention.tags import tags_of
 from dynamo.core.versions.parts import PARTS_META
-from dynamo.delivery.copying.labels import LABEL, META, headers_of, label_of
+from dynamo.delivery.copying.habits import ENCRYPTION, TAGS, Ask, Habits, tag_header
+from dynamo.delivery.copying.labels import LABEL, headers_of, label_of, write_label
 from dynamo.delivery.copying.originals import Original, Originals
-from dynamo.delivery.copying.probing import ENCRYPTION, StoreProber
+from dynamo.delivery.copying.probing import StoreProber
+from dynamo.delivery.copying.refusals import StoreRefused
 from dynamo.delivery.copying.remote_bucket import (
     HELD_BYTES_MAX,
     Headers,
     Payload,
     RemoteBucket,
-    StoreRefused,
     etag_in,
     make_payload,
     piece_bytes,
@@ -33,8 +34,6 @@ from dynamo.delivery.copying.remote_bucket import (
 from dynamo.delivery.exchange import TargetAnswer
 from dynamo.delivery.targets import DeliveryFailed
 
-__all__ = ["LABEL", "META", "Uploader", "headers_of", "label_of"]
-
 PUT_BYTES_MAX = 5 * 1024**3
 """Size of the largest body that AWS takes in one request."""
 
@@ -42,9 +41,11 @@ UNFINISHED_MAX = 100
 """Interrupted uploads that a mirror remembers, so that it can go on with them."""
 
 _MD5 = re.compile("[0-9a-f]{32}")
-_TAGS = b"x-amz-tagging"
-_SPARE = (b"x-amz-bucket-object-lock-enabled", _TAGS, b"if-match", b"if-none-match")
-"""The headers that a mirror can do without, the least needed last."""
+_NO_TAGS = (400, 403, 405, 501)
+"""The statuses of a store that keeps no tags, or does not let the key use them."""
+
+Spans = Sequence[tuple[int, int]]
+"""The start and the stop of each part of an upload."""
 
 
 @attrs.define
@@ -52,92 +53,116 @@ class _Unfinished:
     """An upload in parts."""
 
     label: str
+    spans: Spans
     id: str
     etags: list[str] = attrs.field(factory=list)
 
 
 @attrs.define(eq=False)
 class Uploader:
-    """Sends versions to one bucket, and learns what its store cannot do."""
+    """Sends versions to one bucket."""
 
     target: RemoteBucket
     prober: StoreProber = attrs.Factory(lambda self: StoreProber(self.target), takes_self=True)
-    lacks: set[bytes] = attrs.field(factory=set)
-    """The names of the headers that the store has refused as not implemented."""
+    habits: Habits = attrs.Factory(lambda self: Habits(self.target), takes_self=True)
+    _body_bytes_max: int = PUT_BYTES_MAX
+    """A larger body has been refused, by the store or by a proxy before it."""
 
-    has_other_etags: bool = False
-    """True if the store's ETags are no MD5, as under SSE-KMS."""
-
+    _needs_even_parts: bool = False
     _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
 
     async def put(
-        self, originals: Originals, original: Original, condition: Headers, *, is_labelled: bool
+        self,
+        originals: Originals,
+        original: Original,
+        condition: Headers,
+        *,
+        is_labelled: bool = True,
     ) -> TargetAnswer:
-        """Store a version that was loaded, if the condition holds or the store knows none."""
-        version, key = original.version, original.key
-        headers = headers_of(version)
-        has_md5 = bool(_MD5.fullmatch(version.etag)) and version.size <= PUT_BYTES_MAX
-        if is_labelled or self.has_other_etags or not (has_md5 and _are_simple(headers)):
-            headers[LABEL] = label_of(original).encode()
-        if tags := tags_of(version):
-            headers[_TAGS] = urlencode(tags, quote_via=quote).encode()
+        """Store a version that was loaded, if the condition holds or the store knows none.
+
+        It is sent in the parts in which it came, so that it keeps its ETag. If the store refuses
+        their sizes, it is sent in even ones.
+        """
+        version = original.version
+        headers = {**headers_of(version), LABEL: write_label(original)}
+        headers |= tag_header(tags_of(version))
         if key_kind(version):
-            await self.prober.require_encryption(key)
-            headers[ENCRYPTION] = b"AES256"
-        if PARTS_META in version.meta or (version.size > HELD_BYTES_MAX and not has_md5):
-            return await self._put_in_parts(originals, original, headers, condition)
-        body = await _read(originals, original, 0, version.size)
-        ask = partial(self.target.ask, "PUT", key, body=body)
-        answer = await self.as_far_as_known(ask, {**headers, **condition})
-        if not _has_arrived(answer, body):
-            self.has_other_etags = True
-            if LABEL not in headers:
-                return await self.put(originals, original, {}, is_labelled=True)
-        return answer
+            headers |= await self.prober.find_encryption(original.key)
+        if TAGS in headers and not await self.prober.knows_tags(original.key):
+            self.habits.omissions.add("tags")
+        in_parts = partial(self._put_in_parts, originals, original, headers, condition)
+        even = _cut_evenly(version.size)
+        spans = await _find_spans(originals, original)
+        largest = max((stop - start for start, stop in spans), default=version.size)
+        is_uneven = _is_uneven(spans)
+        if largest > self._body_bytes_max or (is_uneven and self._needs_even_parts):
+            return await in_parts(even)
+        try:
+            if spans:
+                return await in_parts(spans)
+            body = await _read(originals, original, 0, version.size)
+            ask = partial(self.target.ask, "PUT", original.key, body=body)
+            return _check_arrival(
+                await self.habits.send("put", ask, {**headers, **condition}), body
+            )
+        except StoreRefused as error:
+            is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
+            is_at_end = error.asked.method == "POST" and "uploadId" in error.asked.query
+            if is_too_large and largest > even[0][1]:
+                self._body_bytes_max = min(self._body_bytes_max, largest - 1)
+            elif is_uneven and is_at_end and error.status == 400 and not error.is_down:
+                self._needs_even_parts = True
+            else:
+                raise
+        return await in_parts(even)
 
     async def _put_in_parts(
-        self, originals: Originals, original: Original, headers: Headers, condition: Headers
+        self,
+        originals: Originals,
+        original: Original,
+        headers: Headers,
+        condition: Headers,
+        spans: Spans,
     ) -> TargetAnswer:
-        """Store a version in the parts in which it came, so that it keeps its ETag."""
-        key, size = original.key, original.version.size
-        assert original.found is not None
-        parts = await originals.coordinator.parts(original.found, original.version)
-        ends = [*accumulate(part.size for part in parts)]
-        spans = list(pairwise([0, *ends] if ends else [*range(0, size, piece_bytes(size)), size]))
-        upload = await self._begin(key, label_of(original), headers)
-        query = {"uploadId": upload.id}
+        key = original.key
+        upload = await self._begin(key, label_of(original), spans, headers)
         try:
             for start, stop in spans[len(upload.etags) :]:
-                body = await _read(originals, original, start, stop)
-                answer = await self.target.put_part(key, upload.id, len(upload.etags) + 1, body)
-                _has_arrived(answer, body)
-                upload.etags.append(etag_in(answer))
+                number, body = len(upload.etags) + 1, await _read(originals, original, start, stop)
+                answer = await self.target.put_part(key, upload.id, number, body)
+                # Another task, such as a repair, may send the same upload.
+                upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, body))]
             listed = "".join(
                 f'<Part><PartNumber>{n}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
                 for n, etag in enumerate(upload.etags, 1)
             )
-            text = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>"
-            ask = partial(self.target.ask, "POST", key, query, body=make_payload(text.encode()))
-            answer = await self.as_far_as_known(ask, condition)
-            xml_in(answer)
+            body = make_payload(
+                f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+            )
+            ask = partial(self.target.ask, "POST", key, {"uploadId": upload.id}, body=body)
+            answer = await self.habits.send("complete", ask, condition)
         except StoreRefused as error:
-            if error.status < 500 and not error.is_down:
+            if error.status < 500 and not error.is_down and error.store_code != "RequestTimeout":
                 await self.give_up(key)
             raise
+        # Status 200 and blanks only say that the store has begun.
+        if b"CompleteMultipartUploadResult" not in answer.body:
+            raise DeliveryFailed("The other store has not confirmed the end of the upload.")
         self._unfinished.pop(key, None)
         return answer
 
-    async def _begin(self, key: str, label: str, headers: Headers) -> _Unfinished:
+    async def _begin(self, key: str, label: str, spans: Spans, headers: Headers) -> _Unfinished:
         """Return the upload of a version, which an earlier try may have begun."""
         upload = self._unfinished.get(key)
-        if upload is not None and upload.label == label:
+        if upload is not None and (upload.label, upload.spans) == (label, spans):
             return upload
         await self.give_up(key)
         if len(self._unfinished) >= UNFINISHED_MAX:
             await self.give_up(next(iter(self._unfinished)))
         ask = partial(self.target.ask, "POST", key, {"uploads": ""})
-        upload_id = xml_in(await self.as_far_as_known(ask, headers)).findtext("UploadId", "")
-        upload = self._unfinished[key] = _Unfinished(label, upload_id)
+        upload_id = xml_in(await self.habits.send("begin", ask, headers)).findtext("UploadId", "")
+        upload = self._unfinished[key] = _Unfinished(label, spans, upload_id)
         return upload
 
     async def give_up(self, key: str) -> None:
@@ -145,62 +170,89 @@ class Uploader:
         upload = self._unfinished.pop(key, None)
         if upload is not None:
             with suppress(DeliveryFailed):
-                await self.target.ask("DELETE", key, {"uploadId": upload.id})
+                await self.target.abort_upload(key, upload.id)
+
+    async def match_tags(
+        self, key: str, query: Mapping[str, str], tags: Mapping[str, str], *, writes: bool
+    ) -> Literal["equal", "different", "lacking"]:
+        """Compare the tags of a copy with `tags`. If it `writes`, replace others.
+
+        `query` names a version. "lacking" means that the store or the access key forbids them.
+        """
+        there = await self.read_tags(key, query)
+        if (there or {}) == tags:
+            return "equal"
+        if there is None:
+            is_possible = False
+        elif writes:
+            is_possible = await self.write_tags(key, query, tags)
+        else:
+            # B2 shows that a file has no tags, but takes none.
+            is_possible = bool(there) or await self.prober.can_tag(key, tags)
+        if not is_possible:
+            self.habits.omissions.add("tags")
+        return "different" if is_possible else "lacking"
 
     async def read_tags(self, key: str, query: Mapping[str, str]) -> dict[str, str] | None:
         """Return the tags of a copy, or None if the store tells none. `query` names a version."""
         query = {**query, "tagging": ""}
-        answer = await self.target.ask("GET", key, query, accept=(403, 404, 405, 501))
-        if answer.status != 200:
+        answer = await self.target.ask("GET", key, query, accept=(*_NO_TAGS, 404))
+        # A store that does not know the parameter answers with the file.
+        if answer.status != 200 or b"<Tag" not in answer.body[:200]:
             return None
         listed = xml_in(answer).iter("Tag")
         return {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in listed}
 
-    async def write_tags(self, key: str, query: Mapping[str, str], tags: Mapping[str, str]) -> None:
-        """Replace the tags of a copy. `query` names a version."""
-        query = {**query, "tagging": ""}
+    async def write_tags(self, key: str, query: Mapping[str, str], tags: Mapping[str, str]) -> bool:
+        """Replace the tags of a copy whose tags could be read. `query` names a version.
+
+        Return False if the store does not take them.
+        """
         pairs = "".join(
             f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
             for name, value in tags.items()
         )
-        if not tags:
-            await self.target.ask("DELETE", key, query)
-            return
-        body = make_payload(f"<Tagging><TagSet>{pairs}</TagSet></Tagging>".encode())
-        await self.target.ask("PUT", key, query, body=body)
+        text = f"<Tagging><TagSet>{pairs}</TagSet></Tagging>" if tags else ""
+        ask = partial(self.target.ask, "PUT" if tags else "DELETE", key, {**query, "tagging": ""})
+        answer = await ask(body=make_payload(text.encode()), accept=_NO_TAGS)
+        return answer.status not in _NO_TAGS
 
-    async def as_far_as_known(
-        self, ask: Callable[..., Awaitable[TargetAnswer]], headers: Headers
-    ) -> TargetAnswer:
-        """Send a request, and again without its condition or its tags if the store lacks them."""
-        sent = {name: value for name, value in headers.items() if name not in self.lacks}
-        spare = [name for name in _SPARE if name in sent]
-        while True:
-            try:
-                answer = await ask(headers=sent)
-            except StoreRefused as error:
-                if error.status != 501 or not spare:
-                    raise
-                del sent[spare.pop()]
-            else:
-                self.lacks |= headers.keys() - sent.keys()
-                return answer
+    async def as_far_as_known(self, ask: Ask, condition: Headers) -> TargetAnswer:
+        """Send the request that deletes a copy, with its condition if the store knows that."""
+        return await self.habits.send("delete", ask, condition)
 
 
-def _are_simple(headers: Headers) -> bool:
-    """Return True if any store gives these headers back as they are."""
-    return all(re.fullmatch(rb"[!-~]+( [!-~]+)*", value) for value in headers.values())
+async def _find_spans(originals: Originals, original: Original) -> Spans:
+    """Return the parts in which a version keeps its ETag, or none for a single request."""
+    version = original.version
+    if PARTS_META in version.meta:
+        assert original.found is not None
+        parts = await originals.coordinator.parts(original.found, version)
+        ends = [*accumulate(part.size for part in parts)]
+        return list(pairwise([0, *ends])) or _cut_evenly(version.size)
+    is_whole = version.size <= HELD_BYTES_MAX or _MD5.fullmatch(version.etag)
+    return [] if is_whole else _cut_evenly(version.size)
 
 
-def _has_arrived(answer: TargetAnswer, body: Payload) -> bool:
-    """Return True if the ETag proves that a body has arrived whole, False if it proves nothing.
+def _cut_evenly(size: int) -> Spans:
+    return list(pairwise([*range(0, size or 1, piece_bytes(size)), size]))
 
-    Raise `DeliveryFailed` if it proves the opposite. Most stores check the digests themselves.
+
+def _is_uneven(spans: Spans) -> bool:
+    """Return False if all parts have one size, apart from a smaller last one. R2 demands that."""
+    sizes = [stop - start for start, stop in spans]
+    return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
+
+
+def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
+    """Return an answer. Raise `DeliveryFailed` if its ETag shows that other bytes have arrived.
+
+    Most stores check the digests themselves.
     """
     etag = etag_in(answer).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:
         raise DeliveryFailed("The other store has received other bytes than those that were sent.")
-    return etag == body.md5.hex()
+    return answer
 
 
 async def _read(originals: Originals, original: Original, start: int, stop: int) -> Payload:

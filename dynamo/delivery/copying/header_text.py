@@ -1,0 +1,68 @@
+"""Spells the value of a header in ASCII, for stores that take nothing else."""
+
+from __future__ import annotations
+
+import base64
+import re
+from email.errors import HeaderParseError
+from email.header import decode_header
+from urllib.parse import quote_from_bytes
+
+META = b"x-amz-meta-"
+
+_PLAIN = re.compile(rb"([!-~]+( [!-~]+)*)?")
+_FILE_NAME = re.compile(rb'\bfilename\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^;]*))', re.IGNORECASE)
+_WORD_CHARS = 11
+"""Characters of up to 4 bytes that fit into an encoded word, which has at most 75 signs."""
+
+
+def is_plain(value: bytes) -> bool:
+    """Return True if all stores sign and keep a value in the same way."""
+    return bool(_PLAIN.fullmatch(value))
+
+
+def spell_plainly(name: bytes, value: bytes) -> bytes:
+    """Return a plain value that means the same.
+
+    Metadata is encoded by RFC 2047, as AWS and R2 document, and the name of a file by RFC 8187.
+    """
+    if is_plain(value):
+        return value
+    if name.startswith(META):
+        text = value.decode()
+        size = len(text) if len(value) <= 4 * _WORD_CHARS else _WORD_CHARS
+        pieces = (text[at : at + size].encode() for at in range(0, len(text), size))
+        return b" ".join(b"=?UTF-8?B?%b?=" % base64.b64encode(piece) for piece in pieces)
+    if name == b"content-disposition" and b"filename*" not in value.lower():
+        value = _FILE_NAME.sub(_encode_file_name, value)
+    return re.sub(rb"[^ -~]", lambda sign: b"%%%02X" % ord(sign[0]), b" ".join(value.split()))
+
+
+def is_same_text(name: bytes, here: bytes, there: bytes) -> bool:
+    """Return True if the value that a store gives back means what `here` does."""
+    if there in (here, spell_plainly(name, here)):
+        return True
+    if name.startswith(META):
+        return _decode(there) == _decode(here)
+    # Stores write lists and parameters with or without spaces, and some change the case.
+    is_list = name in (b"content-type", b"content-encoding", b"content-language", b"cache-control")
+    return is_list and there.replace(b" ", b"").lower() == here.replace(b" ", b"").lower()
+
+
+def read_text(name: bytes, value: bytes) -> str:
+    """Return the text of a header that a store gives back."""
+    text = (_decode(value) if name.startswith(META) else value).decode(errors="replace")
+    return re.sub("[\r\n\0]", " ", text)
+
+
+def _encode_file_name(found: re.Match[bytes]) -> bytes:
+    name = found[2].strip() if found[1] is None else re.sub(rb"\\(.)", rb"\1", found[1])
+    return b"filename*=UTF-8''" + quote_from_bytes(name, "").encode()
+
+
+def _decode(value: bytes) -> bytes:
+    try:
+        words = decode_header(value.decode("ascii"))
+    except (HeaderParseError, UnicodeDecodeError):
+        return value
+    return b"".join(word if isinstance(word, bytes) else word.encode() for word, _ in words)

@@ -1,0 +1,72 @@
+"""The pages in which another store lists its files."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+from urllib.parse import unquote_plus
+from xml.etree.ElementTree import Element
+
+PAGE = 250
+"""Entries on one page of a listing."""
+
+
+class Listed(NamedTuple):
+    """A file, a version or a delete marker in a listing."""
+
+    key: str
+    id: str
+    is_marker: bool
+    is_latest: bool
+    modified: str
+    etag: str = ""
+    size: int = 0
+
+
+class StorePage(NamedTuple):
+    """One answer to a listing. It may be empty although more follow."""
+
+    entries: list[Listed]
+    next: dict[str, str] | None
+    """The parameters that ask for the next page, None if this is the last."""
+
+
+def make_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
+    """Return the parameters that all pages of a listing have."""
+    kind = {"versions": ""} if with_versions else {"list-type": "2"}
+    return {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url", **kind}
+
+
+def mark_start(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
+    """Return the parameters that begin a listing behind a file or one of its versions."""
+    marks = {"key-marker": key, "version-id-marker": version_id}
+    return {
+        n: text for n, text in (marks if with_versions else {"start-after": key}).items() if text
+    }
+
+
+def read_page(root: Element, *, with_versions: bool) -> StorePage:
+    """Return the page that the XML of an answer has."""
+    decode = unquote_plus if root.findtext("EncodingType") == "url" else str
+    entries = [
+        Listed(
+            decode(each.findtext("Key", "")),
+            each.findtext("VersionId", ""),
+            each.tag == "DeleteMarker",
+            each.findtext("IsLatest") == "true",
+            each.findtext("LastModified", ""),
+            each.findtext("ETag", "").strip('"'),
+            int(size) if (size := each.findtext("Size", "")[:20]).isdecimal() else 0,
+        )
+        for each in root
+        if each.tag in ("Contents", "Version", "DeleteMarker")
+    ]
+    if root.findtext("IsTruncated") != "true":
+        return StorePage(entries, None)
+    if with_versions:
+        key, version_id = (root.findtext(f"Next{name}Marker", "") for name in ("Key", "VersionId"))
+        return StorePage(entries, mark_start(decode(key), version_id, with_versions=True))
+    if token := root.findtext("NextContinuationToken"):
+        return StorePage(entries, {"continuation-token": token})
+    # A store that knows only the first kind of listing ignores `start-after`.
+    marker = decode(root.findtext("NextMarker", "")) or (entries[-1].key if entries else "")
+    return StorePage(entries, {"marker": marker})

@@ -1,0 +1,105 @@
+"""Real MinIO and Garage on loopback, as the targets of mirrors."""
+
+from __future__ import annotations
+
+import base64
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from tests.clients.s3_server import run
+from tests.support.fork_server import die_with_parent
+from tests.support.processes import free_ports
+
+START_S = 60.0
+
+
+class RealStore(NamedTuple):
+    """A running store, and a key that may do all."""
+
+    url: str
+    key_id: str
+    secret: str
+    region: str = "us-east-1"
+
+    def client(self, service: str = "s3") -> Any:
+        import boto3
+        from botocore.config import Config
+
+        config = Config(request_checksum_calculation="when_required", retries={"max_attempts": 1})
+        login = {"aws_access_key_id": self.key_id, "aws_secret_access_key": self.secret}
+        return boto3.client(service, self.region, endpoint_url=self.url, config=config, **login)
+
+
+@contextmanager
+def _running(log: Path, *command: str, env: Mapping[str, str] = {}) -> Iterator[None]:
+    if shutil.which(command[0]) is None:
+        pytest.skip(f"{command[0]} is missing. `make test-clients` installs it with micromamba.")
+    with log.open("wb") as out:
+        process = subprocess.Popen(
+            command, env={**os.environ, **env}, stdout=out, stderr=out, preexec_fn=die_with_parent
+        )
+    try:
+        yield
+    finally:
+        process.kill()
+        process.wait()
+
+
+def _retry(work: Any) -> Any:
+    deadline = time.monotonic() + START_S
+    while True:
+        try:
+            return work()
+        except Exception:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
+
+
+@contextmanager
+def run_minio(folder: Path) -> Iterator[RealStore]:
+    """Run a MinIO that offers SSE-S3."""
+    (port,) = free_ports(1)
+    store = RealStore(f"http://127.0.0.1:{port}", "admin", "the-password")
+    env = {
+        "MINIO_ROOT_USER": store.key_id,
+        "MINIO_ROOT_PASSWORD": store.secret,
+        "MINIO_KMS_SECRET_KEY": f"key:{base64.b64encode(bytes(32)).decode()}",
+        "MINIO_BROWSER": "off",
+        "MINIO_UPDATE": "off",
+    }
+    options = ("--address", f"127.0.0.1:{port}", "--certs-dir", str(folder / "certs"))
+    with _running(folder / "log", "minio", "server", str(folder / "data"), *options, env=env):
+        _retry(store.client().list_buckets)
+        yield store
+
+
+@contextmanager
+def run_garage(folder: Path) -> Iterator[RealStore]:
+    """Run a Garage of one node."""
+    port, rpc = free_ports(2)
+    store = RealStore(f"http://127.0.0.1:{port}", "GK" + "1" * 24, "2" * 64, "garage")
+    conf = folder / "garage.toml"
+    conf.write_text(
+        f'metadata_dir = "{folder}/meta"\ndata_dir = "{folder}/data"\nreplication_factor = 1\n'
+        f'rpc_bind_addr = "127.0.0.1:{rpc}"\nrpc_public_addr = "127.0.0.1:{rpc}"\n'
+        f'rpc_secret = "{"3" * 64}"\n'
+        f'[s3_api]\ns3_region = "garage"\napi_bind_addr = "127.0.0.1:{port}"\n'
+    )
+    garage = ("garage", "-c", str(conf))
+    with _running(folder / "log", *garage, "server"):
+        _retry(lambda: run(*garage, "status"))
+        node = run(*garage, "node", "id", "-q").partition("@")[0]
+        run(*garage, "layout", "assign", "-z", "a", "-c", "1G", node)
+        run(*garage, "layout", "apply", "--version", "1")
+        run(*garage, "key", "import", "--yes", store.key_id, store.secret)
+        run(*garage, "key", "allow", "--create-bucket", store.key_id)
+        yield store

@@ -1,0 +1,337 @@
+"""Mirrors to stand-ins that answer as AWS, Ceph, R2 and B2 do, on a simulated network."""
+
+from __future__ import annotations
+
+import time
+import unicodedata
+from email.header import decode_header, make_header
+from urllib.parse import quote
+
+import pytest
+
+from dynamo.sim.world.reactor import Reactor
+from tests.support.other_stores import (
+    B2,
+    R2,
+    SSE,
+    Aws,
+    Ceph,
+    OtherStore,
+    Refusal,
+    write_reply,
+)
+from tests.support.s3 import MIB
+from tests.support.sites import make_sites, settle
+
+IP = "10.0.2.1"
+KEY = {"key_id": "backup.user", "secret": "secret"}
+
+
+class Scene:
+    def __init__(self, kind=OtherStore, host=IP) -> None:
+        (self.here,) = make_sites(1)
+        cluster = self.here.cluster
+        reactor = Reactor(cluster.network.machine("store", IP))
+        cluster.network.names[host] = IP
+        self.store, self.url = kind(reactor, cluster.wall), f"http://{host}"
+        reactor.listenTCP(80, self.store)
+
+    def set_key(self, **more):
+        self.here.call("PUT", "/v1/remotes/far", {"url": self.url, **KEY, **more})
+
+    def add(self, status=200, **more):
+        self.set_key()
+        body = {"remote": "far", **more}
+        self.mirror = self.here.call("POST", "/v1/buckets/box/mirrors", body, status)
+        return self.mirror
+
+    def copy(self, **more):
+        self.add(**more)
+        settle(self.here)
+
+    def verify(self):
+        return self.here.verify(self.mirror["id"])
+
+    def state(self, after_s=30):
+        self.here.cluster.pass_time(after_s)
+        return self.here.deliveries()[0]
+
+    def put_parts(self, key, *sizes):
+        upload, parts = self.here.begin(key), [bytes([n]) * size for n, size in enumerate(sizes)]
+        upload.complete({n: upload.put(n, part) for n, part in enumerate(parts, 1)})
+        return b"".join(parts)
+
+    def calls(self, name):
+        return [call for call in self.store.calls if call.name == name]
+
+    def refuse(self, name, *refusal, times=10**6):
+        left = [None] * times
+
+        def rule(call):
+            if call.name == name and left:
+                left.pop()
+                raise Refusal(*refusal)
+
+        self.store.rules.append(rule)
+
+
+@pytest.mark.parametrize("has_versions", [False, True])
+@pytest.mark.parametrize("kind", [Aws, Ceph, R2, B2])
+def test_files_overwrites_and_deletes_arrive(kind, has_versions):
+    scene = Scene(kind)
+    here = scene.here
+    if has_versions:
+        here.keep_versions()
+    files = {"_SUCCESS": b"", "dir/": b"", "a b+c%20ü": b"odd", "changed": b"1", "gone": b"x"}
+    for key, body in files.items():
+        here.put(key, body)
+    here.put("full", b"m", x_amz_meta_m="m" * 2020, cache_control="max-age=5")
+    here.put("secret", b"s", x_amz_server_side_encryption="AES256") if kind is not R2 else None
+    scene.copy()
+    for body in (b"2", b"3"):
+        here.put("changed", body)
+        settle(here)
+    here.ask("DELETE", "/box/gone")
+    settle(here)
+    del files["gone"]
+    files |= {"changed": b"3", "full": b"m"} | ({} if kind is R2 else {"secret": b"s"})
+    assert scene.store.bodies() == files
+    assert scene.store.current("full").headers["x-amz-meta-m"] == "m" * 2020
+    assert len(scene.store.files["full"]) == 1
+    assert (scene.verify(), scene.store.uploads) == ({}, {})
+
+
+def test_an_overwrite_at_ceph_keeps_its_condition_and_is_refused_only_once():
+    scene = Scene(Ceph)
+    scene.copy()
+    for body in (b"1", b"2", b"3"):
+        scene.here.put("a", body)
+        settle(scene.here)
+    sent = [call.headers.get("if-match", "*")[:1] for call in scene.calls("PUT")]
+    assert sent == ["*", '"', "c", "c"]
+
+
+def test_a_store_that_fails_all_conditions_gets_none():
+    scene = Scene()
+
+    def fail_conditions(call):
+        if call.headers.keys() & {"if-match", "if-none-match"}:
+            raise Refusal(412, "PreconditionFailed")
+
+    scene.store.rules.append(fail_conditions)
+    scene.copy()
+    for body in (b"1", b"2"):
+        scene.here.put("a", body)
+        settle(scene.here)
+        assert scene.store.bodies() == {"a": body}
+
+
+def test_a_true_race_is_not_taken_for_a_habit():
+    scene = Scene()
+    scene.here.put("a", b"1")
+    scene.copy()
+
+    def write_first(call):
+        if call.name == "PUT":
+            scene.store.rules.clear()
+            scene.store.current("a").etag = "0" * 32
+
+    scene.store.rules.append(write_first)
+    scene.here.put("a", b"2")
+    scene.state()
+    assert all(call.headers["if-match"].startswith('"') for call in scene.calls("PUT")[1:])
+
+
+@pytest.mark.parametrize(("name", "lacked"), [("PUT", "x-amz-tagging"), ("DELETE", "if-match")])
+def test_what_a_store_lacks_costs_no_condition_of_a_put(name, lacked):
+    scene = Scene()
+
+    def lack(call):
+        if call.name == name and lacked in call.headers:
+            raise Refusal(501, "NotImplemented")
+
+    scene.store.rules.append(lack)
+    scene.here.put("a", x_amz_tagging="a=b")
+    scene.copy()
+    scene.here.ask("DELETE", "/box/a")
+    settle(scene.here)
+    scene.here.put("b", x_amz_tagging="a=b")
+    settle(scene.here)
+    assert scene.store.bodies() == {"b": b"x"}
+    assert scene.calls("PUT")[-1].headers["if-none-match"] == "*"
+
+
+def test_one_tag_that_aws_refuses_costs_no_other_file_its_tags():
+    scene = Scene(Aws)
+    scene.refuse("PUT", 400, "InvalidTag", times=1)
+    scene.here.put("a", x_amz_tagging="a=b")
+    scene.copy()
+    scene.here.put("b", x_amz_tagging="a=b")
+    settle(scene.here)
+    assert (set(scene.store.bodies()), scene.store.current("b").tags) == ({"a", "b"}, {"a": "b"})
+
+
+@pytest.mark.parametrize("kind", [Aws, R2])
+def test_headers_that_are_not_ascii_keep_their_meaning(kind):
+    scene, title = Scene(kind), "Größe  " * 20 + "!"
+    headers = {"x-amz-meta-title": title, "content-disposition": 'inline; filename="Größe.pdf"'}
+    scene.here.ask("PUT", "/box/a", b"x", {name: text.encode() for name, text in headers.items()})
+    scene.copy()
+    there = scene.store.current("a").headers
+    assert str(make_header(decode_header(there["x-amz-meta-title"]))) == title
+    if kind is Aws:
+        assert there["content-disposition"] == "inline; filename*=UTF-8''Gr%C3%B6%C3%9Fe.pdf"
+    assert scene.verify() == {}
+
+
+def test_uneven_parts_reach_r2_and_even_ones_keep_their_etag():
+    scene = Scene(R2)
+    first = scene.put_parts("first", 5 * MIB, 5 * MIB + 1)
+    scene.copy()
+    sent = scene.store.count_bytes()
+    second, even = (
+        scene.put_parts("second", 5 * MIB, 5 * MIB + 1),
+        scene.put_parts("even", 5 * MIB, 1),
+    )
+    settle(scene.here)
+    assert scene.store.bodies() == {"first": first, "second": second, "even": even}
+    assert (sent, scene.store.count_bytes() - sent) == (2 * len(first), len(second + even))
+    assert scene.store.current("even").etag == scene.here.get("even").headers["etag"].strip('"')
+    assert (scene.verify(), scene.store.uploads) == ({}, {})
+
+
+def test_a_body_that_is_too_large_for_a_proxy_is_sent_in_parts():
+    scene = Scene()
+    scene.refuse("PUT", 413, "")
+    scene.here.put("a", bytes(9 * MIB))
+    scene.copy()
+    assert scene.store.bodies() == {"a": bytes(9 * MIB)}
+
+
+@pytest.mark.parametrize(
+    "end",
+    [b"<Error><Code>InternalError</Code></Error>", b"<Error><Code>SlowDown</Code></Error>", b""],
+)
+def test_a_slow_completion_that_fails_with_status_200_sends_no_part_again(end):
+    scene = Scene()
+    store, ends = scene.store, [end]
+
+    def complete_slowly(call):
+        if call.name == "POST uploadId":
+            body = ends.pop() if ends else store.reply_to(call)[2]
+            reply = 200, {}, b'<?xml version="1.0"?>\n  ' + body
+            return store.clock.callLater(45, write_reply, call, reply, store.now())
+        return None
+
+    store.rules.append(complete_slowly)
+    body = scene.put_parts("a", 1000)
+    scene.copy()
+    assert (store.bodies(), store.count_bytes()) == ({"a": body}, 1000)
+    assert len(scene.calls("POST uploadId")) == 2
+
+
+@pytest.mark.parametrize("has_versions", [False, True])
+def test_a_listing_goes_on_behind_empty_pages(has_versions):
+    scene = Scene()
+    if has_versions:
+        scene.here.keep_versions()
+    scene.here.put("a")
+    scene.copy()
+    scene.store.files["z"] = [type(scene.store.current("a"))("z", b"only there")]
+    marks = ("continuation-token", "key-marker")
+
+    def begin_with_nothing(call):
+        mark = next((call.query[name] for name in marks if name in call.query), " ")
+        if call.name.startswith("GET bucket") and "prefix" in call.query and mark in (" ", "!"):
+            more = "".join(
+                f"<Next{name}>{'!!' if mark == '!' else '!'}</Next{name}>"
+                for name in ("ContinuationToken", "KeyMarker")
+            )
+            text = f"<ListBucketResult><IsTruncated>true</IsTruncated>{more}</ListBucketResult>"
+            write_reply(call, (200, {}, text.encode()), 0)
+            return True
+        return False
+
+    scene.store.rules.append(begin_with_nothing)
+    assert set(scene.verify()) == {"z"}
+
+
+def test_a_listing_that_leads_nowhere_is_not_taken_for_complete():
+    scene = Scene()
+    scene.copy()
+    text = b"<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"
+    scene.store.get_bucket = lambda call: (200, {}, text)
+    path = f"/v1/buckets/box/mirrors/{scene.mirror['id']}/verify"
+    assert "does not end" in str(scene.here.call("POST", path, {}, 409))
+
+
+def test_a_copy_that_the_key_may_not_read_is_not_taken_for_missing():
+    scene = Scene()
+    scene.here.put("a", b"1")
+    scene.copy()
+    scene.refuse("HEAD", 403, "AccessDenied")
+    scene.here.put("a", b"2")
+    assert "needs the right s3:GetObject" in scene.state()["last_error"]
+    assert scene.store.bodies() == {"a": b"1"}
+
+
+def test_a_policy_that_demands_encryption_is_met():
+    scene = Scene()
+
+    def demand(call):
+        if call.name in ("PUT", "POST uploads") and SSE not in call.headers:
+            raise Refusal(403, "AccessDenied")
+
+    scene.store.rules.append(demand)
+    scene.here.put("a", x_amz_tagging="a=b")
+    scene.copy()
+    assert scene.store.current("a").tags == {"a": "b"}
+
+
+def test_an_encrypted_file_gets_the_key_that_the_bucket_has_by_default():
+    scene, kms = Scene(), {SSE: "aws:kms", f"{SSE}-aws-kms-key-id": "arn:key"}
+
+    def use_default(call):
+        if SSE not in call.headers:
+            call.headers |= kms
+
+    scene.store.rules.append(use_default)
+    scene.here.put("a", x_amz_server_side_encryption="AES256")
+    scene.copy()
+    assert kms.items() <= scene.store.current("a").headers.items()
+
+
+@pytest.mark.parametrize(("host", "arrives"), [(IP, False), ("a.r2.cloudflarestorage.com", True)])
+def test_only_a_store_that_is_known_to_encrypt_need_not_say_so(host, arrives):
+    scene = Scene(R2, host)
+    scene.here.put("a", x_amz_server_side_encryption="AES256")
+    scene.add()
+    assert (scene.state()["state"] == "current", "a" in scene.store.bodies()) == (arrives, arrives)
+
+
+def test_a_store_whose_clock_differs_is_served():
+    scene = Scene()
+    store, wall = scene.store, scene.store.now
+    store.now = lambda: wall() + 400 * 86400
+    day = scene.here.cluster.wall_ms()
+
+    def check_time(call):
+        if call.headers["x-amz-date"][:4] == str(time.gmtime(day / 1000).tm_year):
+            raise Refusal(403, "RequestTimeTooSkewed")
+
+    store.rules.append(check_time)
+    scene.here.put("a")
+    scene.copy()
+    assert store.bodies() == {"a": b"x"}
+
+
+def test_two_names_that_r2_takes_for_one_do_not_destroy_each_other():
+    scene = Scene(R2)
+    composed, apart = (unicodedata.normalize(form, "café") for form in ("NFC", "NFD"))
+    scene.here.put(composed, b"first")
+    scene.copy()
+    scene.here.put(apart, b"second")
+    assert "accents" in scene.state()["last_error"]
+    scene.here.ask("DELETE", f"/box/{quote(apart)}")
+    settle(scene.here)
+    assert scene.store.bodies() == {composed: b"first"}
