@@ -18,6 +18,7 @@ from tests.support.other_stores import (
     Ceph,
     OtherStore,
     Refusal,
+    allow_only,
     write_reply,
 )
 from tests.support.s3 import MIB
@@ -265,6 +266,19 @@ def test_a_listing_that_leads_nowhere_is_not_taken_for_complete():
     assert "does not end" in str(scene.here.call("POST", path, {}, 409))
 
 
+def test_a_key_with_rights_for_one_prefix_is_enough():
+    scene = Scene()
+    scene.store.rules.append(allow_only(scene.store, "mine/"))
+    assert "mirror BUCKET/PREFIX" in str(scene.add(409))
+    scene.here.put("mine/a", b"1")
+    scene.here.put("mine/b", b"1")
+    scene.copy(prefix="mine/")
+    scene.here.put("mine/a", b"2")
+    scene.here.ask("DELETE", "/box/mine/b")
+    settle(scene.here)
+    assert (scene.store.bodies(), scene.verify()) == ({"mine/a": b"2"}, {})
+
+
 def test_a_copy_that_the_key_may_not_read_is_not_taken_for_missing():
     scene = Scene()
     scene.here.put("a", b"1")
@@ -307,6 +321,30 @@ def test_only_a_store_that_is_known_to_encrypt_need_not_say_so(host, arrives):
     scene.here.put("a", x_amz_server_side_encryption="AES256")
     scene.add()
     assert (scene.state()["state"] == "current", "a" in scene.store.bodies()) == (arrives, arrives)
+
+
+def test_an_expired_key_stops_the_mirror_and_a_new_one_goes_on_with_the_next_part():
+    scene, tokens = Scene(), ["first"]
+
+    def check_token(call):
+        if call.query.get("partNumber") == "2" and tokens == ["first"]:
+            tokens[:] = ["second"]
+        if call.headers.get("x-amz-security-token") not in tokens:
+            raise Refusal(400, "ExpiredToken")
+        assert "x-amz-security-token" in call.headers["authorization"]
+
+    scene.copy()
+    scene.set_key(session_token="first")
+    scene.store.rules.append(check_token)
+    body = scene.put_parts("a", 5 * MIB, 1)
+    state = scene.state(120)
+    assert (state["state"], state["refused"]) == ("failing", 0)
+    assert "temporary key has expired" in state["last_error"]
+    scene.set_key(session_token="second")
+    settle(scene.here)
+    assert scene.store.bodies() == {"a": body}
+    assert scene.store.count_bytes() == len(body) + 1
+    assert "'second'" not in str(scene.here.call("GET", "/v1/remotes"))
 
 
 def test_a_store_whose_clock_differs_is_served():

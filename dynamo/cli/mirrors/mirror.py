@@ -70,7 +70,8 @@ def add(session: Session, place: str, target: str, no_deletes: bool, **options: 
     remote, there = found[1], found[3] or source.bucket
     if found[2]:
         client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
-        remote = _add_remote(client, read_remote(remote, **options), f"{source.bucket}/{there}")
+        wanted = {**read_remote(remote, **options), "prefix": source.key}
+        remote = _add_remote(client, wanted, f"{source.bucket}/{there}")
     elif any(value is not None for value in options.values()):
         raise click.UsageError("--limit, --ca and --region go with a URL, or `dynamo remote add`.")
     body = {"remote": remote, "bucket": there, "prefix": source.key, "deletes": not no_deletes}

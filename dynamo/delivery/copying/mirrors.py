@@ -89,31 +89,36 @@ class Mirrors:
         if remote is None or not remote.is_for(bucket, mirror.bucket):
             why = f"No operator has allowed the remote {mirror.remote!r} for this mirror."
             raise DeliveryFailed(why, is_down=True)
-        name = (bucket.bucket_id, mirror.delivery_id(remote.url), remote)
+        # With a new key, a copier goes on with its uploads. Temporary keys change every hour.
+        keyless = msgspec.structs.replace(remote, key_id="", secret=b"")
+        name = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless)
         if name not in self._copiers:
             if len(self._copiers) >= COPIERS_MAX:
                 del self._copiers[next(iter(self._copiers))]
-            target = self.open_bucket(remote, mirror.bucket)
+            target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
             self._copiers[name] = Copier(self.coordinator, bucket, mirror, target)
+        self._copiers[name].target.remote = remote
         return self._copiers[name]
 
     async def try_route(
         self, source: Bucket, route: tuple[str, str, str], remote: Remote
     ) -> Abilities:
         """Return what the bucket of a `MirrorRule.route` can do. If it is missing, make it."""
-        name, there, _ = route
+        name, there, prefix = route
+        target = self.open_bucket(remote, there, prefix)
         try:
-            return await prepare(self.coordinator, source, name, self.open_bucket(remote, there))
+            return await prepare(self.coordinator, source, name, target)
         except DeliveryFailed as error:
             raise Refused("remote_failed", f"{remote.url} cannot be used. {error}") from None
 
-    def open_bucket(self, remote: Remote, name: str) -> RemoteBucket:
+    def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucket:
         """Return a bucket at a remote. Raise `ValueError` if its URL or `ca` is not valid."""
         return RemoteBucket(
             client=self.outbound.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
             remote=remote,
             find_secret=self.remotes.secret_of,
             name=name,
+            prefix=prefix,
             clock=self.outbound.reactor,
             wall_ms=self.coordinator.writer.wall_ms,
         )
