@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 from dynamo.core.versions.record import Context
 from dynamo.errors import MissingChunks, PeerFault, PeerUnreachable, StorageFault
 from dynamo.interfaces import ClusterView, Replica
+from dynamo.replica.chunk_verification import confirm_chunks
 from dynamo.wire import peer_messages
 
 ASK_MAX = 1000
@@ -90,6 +91,13 @@ async def deliver_record(view: ClusterView, target: Replica, merge: peer_message
     return reply.context
 
 
+async def hand_over_record(view: ClusterView, target: Replica, merge: peer_messages.Merge) -> None:
+    """Deliver a record, and return when this node may free its chunks as far as `target` goes."""
+    await deliver_record(view, target, merge)
+    digests = sorted(merge.record.chunk_digests())
+    await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
+
+
 async def with_chunks(view: ClusterView, target: Replica, store: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `store`. If `target` lacks chunks for it, bring them and try again."""
     try:
@@ -115,7 +123,7 @@ async def deliver_to_owners(view: ClusterView, copies: int, merge: peer_messages
             owners |= dict.fromkeys(ring.owners(partition, copies))
     for owner in owners:
         if owner == view.name or view.is_healthy(owner):
-            await deliver_record(view, view.replica(owner), merge)
+            await hand_over_record(view, view.replica(owner), merge)
         elif merge.record.has_history():
             hinted = msgspec.structs.replace(merge, hint_for=owner)
             await deliver_record(view, view.replica(view.name), hinted)

@@ -20,6 +20,7 @@ from dynamo.wire.peer_messages import (
     BucketSizes,
     ChunksKeep,
     ChunksMissing,
+    ChunksVerify,
     PeerReply,
     PeerRequest,
     Read,
@@ -29,7 +30,7 @@ from dynamo.wire.peer_messages import (
     StampReply,
 )
 from dynamo.wire.proposal_messages import Accept, Prepare, TakeOver
-from dynamo.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS, RESERVED_DOTS
+from dynamo.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS, RESERVED_DOTS, VERIFIED_CHUNKS
 
 SINCE: dict[type[PeerRequest], int] = {
     Reserve: RESERVED_DOTS,
@@ -46,6 +47,7 @@ SINCE: dict[type[PeerRequest], int] = {
     FeedWake: HOSTS_AND_FEEDS,
     DeliveriesRead: HOSTS_AND_FEEDS,
     HostQuestion: HOSTS_AND_FEEDS,
+    ChunksVerify: VERIFIED_CHUNKS,
 }
 """The version that introduced each request that the first one does not have."""
 

@@ -44,6 +44,7 @@ QUEUES: dict[type[PeerRequest], str] = {
     peer_messages.BucketSizes: "read",
     peer_messages.ChunksMissing: "chunks",
     peer_messages.ChunksKeep: "chunks",
+    peer_messages.ChunksVerify: "verify",
     peer_messages.Scan: "scan",
     peer_messages.TreeRoots: "tree",
     peer_messages.TreeLevel: "tree",
@@ -76,6 +77,7 @@ QUEUES: dict[type[PeerRequest], str] = {
 IN_FLIGHT = {
     "read": 1,
     "chunks": 2,
+    "verify": 2,
     "scan": 2,
     "tree": 1,
     "pull": 2,

@@ -176,6 +176,12 @@ class ChunksMissing(PeerRequest, frozen=True, array_like=True, tag=9):
     only says that this upload goes on."""
 
 
+class ChunksVerify(PeerRequest, frozen=True, array_like=True, tag=20):
+    """Ask the peer to read these chunks, and to tell which of them it does not have intact."""
+
+    digests: tuple[bytes, ...]
+
+
 class ChunksDiscard(PeerRequest, frozen=True, array_like=True, tag=10):
     """Tell the peer to free the chunks of a failed upload, except those that records refer to."""
 
@@ -402,6 +408,7 @@ AnyOp = (
     | BucketForward
     | BucketSizes
     | ChunksMissing
+    | ChunksVerify
     | ChunksDiscard
     | ChunksKeep
     | Inspect

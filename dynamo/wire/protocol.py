@@ -27,6 +27,9 @@ HOSTS_AND_FEEDS = 4
 TWIN_TRIES = 5
 """A replaced try of a write takes only its twins with it. This is release 0.4.0."""
 
+VERIFIED_CHUNKS = TWIN_TRIES
+"""A member can be asked to verify chunks."""
+
 SPEAKS = (FORWARDED_WRITES, TWIN_TRIES)
 """The oldest and the newest version that this release speaks."""
 

@@ -4,7 +4,8 @@ Such records are left when the ring has changed, when a bucket wants fewer copie
 write asked for more copies than its bucket keeps. The node lists the keys of such a partition and
 compares their fingerprints with those of every owner. If an owner lacks a record or has an older
 version, the node sends it the record and compares again. It deletes a record only if every owner
-has it, and if it did not change since it was compared. Owners that are down are waited for.
+has it and has verified its chunks, and if it did not change since it was compared. Owners that are
+down are waited for.
 
 Nothing is deleted while the ring changes, because this node may soon own the records again. A
 change that begins ends the work in progress. A step counts as a request in progress until its
@@ -28,8 +29,17 @@ from dynamo.background.repair.partition_sync import RepairContext
 from dynamo.core.layout.layout import Layout
 from dynamo.core.repair.merkle import LEAVES_MAX
 from dynamo.core.versions.record import Record
-from dynamo.errors import Corrupt, DynamoError, NotReady, PeerBroke, PeerFault
+from dynamo.errors import (
+    Corrupt,
+    DynamoError,
+    NotReady,
+    PeerBroke,
+    PeerFault,
+    PeerRefused,
+    StorageFault,
+)
 from dynamo.log import make_logger
+from dynamo.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
 from dynamo.replica.delivery import deliver_record
 from dynamo.storage.records import key_index, purge
 from dynamo.storage.records.key_index import IndexEntry
@@ -47,6 +57,10 @@ BYTES_PER_S = 32 * 1024 * 1024
 """The highest rate, in keys deleted and in bytes sent to owners.
 
 It is low because each deletion makes the disk write a page, and nobody waits for the free space."""
+
+VERIFIED_PER_S = 128
+"""The highest rate of chunks that each owner has to verify. A step takes no further key when it has
+so many."""
 
 RETRY_S = 5.0
 """Seconds until records that could not be deleted are tried again."""
@@ -102,6 +116,9 @@ class Cleanup:
     _sent: int = 0
     """Bytes that this step has sent to owners."""
 
+    _verified: int = 0
+    """Chunks that this step has made the owners verify."""
+
     _left: int = 0
     """Records that this search found but could not delete."""
 
@@ -116,7 +133,7 @@ class Cleanup:
             return False
         if not self._work and not self._find():
             return False
-        work, self._sent, before = self._work[0], 0, self.dropped
+        work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
         since = self.context.grace.enter()
         try:
             more = await self._stretch(work)
@@ -130,6 +147,7 @@ class Cleanup:
         if not self._work and self._left:
             self._hold(f"{self._left} records could not be copied to all of their owners.")
         owed = max((self.dropped - before) / KEYS_PER_S, self._sent / BYTES_PER_S)
+        owed = max(owed, self._verified / VERIFIED_PER_S)
         owed -= self.clock.seconds() - began
         if owed > 0:
             await deferLater(self.clock, owed)  # type: ignore[arg-type]
@@ -187,8 +205,9 @@ class Cleanup:
         if mine:
             self._require(owners)
             self._learn(len(mine), len(leaves))
-            if len(mine) > KEYS_AT_ONCE:
-                mine = dict(list(mine.items())[:KEYS_AT_ONCE])
+            chunks = await self._first_chunks(list(mine.values())[:KEYS_AT_ONCE])
+            if len(mine) > len(chunks):
+                mine = dict(list(mine.items())[: len(chunks)])
                 horizon = next(reversed(mine))
             told, end = await self._ask(work, owners, leaves)
             # An owner may have listed fewer keys than this node. Go only as far as all lists do.
@@ -196,12 +215,49 @@ class Cleanup:
                 horizon = end
                 mine = {place: entry for place, entry in mine.items() if place <= end}
             shown = await self._show(mine, owners, told)
+            shown = [each for each in shown if await self._confirm(each[:2], chunks, owners)]
             dropped = await self._drop(shown)
             self._left += len(mine) - dropped
         work.after = horizon
         if not horizon:
             del work.leaves[: len(leaves)]
         return bool(work.leaves)
+
+    async def _first_chunks(self, entries: Sequence[IndexEntry]) -> dict[Key, list[bytes] | None]:
+        """Return the chunks of as many keys as one step takes. None stands for a corrupt record."""
+        records, places = self.context.keeper.records, [(e.bucket_id, e.key) for e in entries]
+        await records.load(places, bytes_max=BYTES_PER_S)
+        found: dict[Key, list[bytes] | None] = {}
+        count = 0
+        for place in places:
+            try:
+                found[place] = sorted(records.read_owned_and_held(*place)[0].chunk_digests())
+            except Corrupt:
+                found[place] = None
+            count += len(found[place] or ())
+            if count >= VERIFIED_PER_S:
+                break
+        return found
+
+    async def _confirm(
+        self, place: Key, chunks: dict[Key, list[bytes] | None], owners: Sequence[str]
+    ) -> bool:
+        """Return True if all owners have verified the chunks of a key, or have got them anew."""
+        view, digests = self.context.view, chunks[place]
+        if digests is None:
+            return False
+        for at in range(0, len(digests), VERIFIED_AT_ONCE):
+            if view.layout != self._layout:
+                raise CleanupStopped("The ring is changing.")
+            some = digests[at : at + VERIFIED_AT_ONCE]
+            self._verified += len(some)
+            asked = (confirm_chunks(view, view.replica(name), place, some) for name in owners)
+            try:
+                await all_results([Deferred.fromCoroutine(each) for each in asked])
+            except (StorageFault, PeerRefused) as error:
+                log.debug("A record stays, because its chunks are in doubt: {why}", why=error)
+                return False
+        return True
 
     def _learn(self, keys: int, leaves: int) -> None:
         """Adjust the number of leaves to list next time, by the number of keys in the last ones."""

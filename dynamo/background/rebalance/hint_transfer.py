@@ -23,7 +23,7 @@ from dynamo.core.ring.hosts import hosts_of
 from dynamo.core.ring.ring import Ring
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.log import make_logger
-from dynamo.replica.delivery import deliver_record
+from dynamo.replica.delivery import deliver_record, hand_over_record
 from dynamo.wire import peer_messages
 from dynamo.wire.row_codec import Hint
 
@@ -168,12 +168,13 @@ class HintTransfer:
         view, merkle_index = self.context.view, self.context.keeper.merkle_index
         partition = coming.partition(merge.bucket_id, merge.key)
         owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
+        goes = all(member.name != view.name for member in coming.members)
+        send = hand_over_record if goes else deliver_record
         for name in owners:
             if name in self._aim:
-                await deliver_record(view, view.replica(name), merge)
+                await send(view, view.replica(name), merge)
         # The hints of a node that leaves are lost, so a future owner must have the record. One that
         # has come up during this pass does not have it yet.
-        goes = all(member.name != view.name for member in coming.members)
         if goes and self._aim.union(self._told).isdisjoint(owners):
             hosts = ", ".join(hosts_of(owners))
             raise NotReady(f"{hosts} must be up, to take over hints stored here.")

@@ -14,8 +14,10 @@ from twisted.internet.defer import Deferred, DeferredList
 from dynamo.background.repair.partition_sync import PartitionSync
 from dynamo.core.layout.data_requirements import Moving
 from dynamo.core.repair.progress import RecoveryProgress
+from dynamo.core.versions.record import Record
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
 from dynamo.log import make_logger
+from dynamo.replica.chunk_verification import read_each
 from dynamo.storage.records import row_keys
 from dynamo.storage.records.record_jobs import Merging
 from dynamo.storage.records.record_rows import RECORDS
@@ -135,41 +137,36 @@ class PartitionPull(PartitionSync):
         self.puller.state.bytes += size
 
     async def _merge_all(self, found: list[Merging]) -> None:
-        """Merge records in one job. Then fetch the chunks of those that could not be merged."""
+        """Merge records in one job. Then fetch the chunks that are not intact on this disk."""
         if not found:
             return
         records = self.context.keeper.records
         outcomes = await records.merge_all(found, is_pulled=True)
-        short: list[Merging] = []
-        for one, outcome in zip(found, outcomes, strict=True):
-            if isinstance(outcome, MissingChunks):
-                short.append(one)
-            elif isinstance(outcome, DynamoError):
+        for outcome in outcomes:
+            if isinstance(outcome, DynamoError) and not isinstance(outcome, MissingChunks):
                 raise outcome
-        for one in short:
-            await self._merge_with_chunks(one)
+        for (bucket_id, key, record, latest), outcome in zip(found, outcomes, strict=True):
+            try:
+                if isinstance(outcome, Record):
+                    await self._fetch_chunks(outcome)
+                else:
+                    await self._fetch_chunks(record)
+                    await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
+            except MissingChunks as error:
+                self.failed += 1
+                log.warn("{key} could not be copied: {why}", key=repr(key[:80]), why=error)
 
-    async def _merge_with_chunks(self, one: Merging) -> None:
-        """Fetch a record's missing chunks and merge it. If no member has them, count a failure."""
-        replica = self.context.view.replica(self.context.view.name)
-        digests = sorted(one[2].chunk_digests())
-        try:
-            for i in range(0, len(digests), 1000):
-                asked = peer_messages.ChunksMissing(tuple(digests[i : i + 1000]))
-                reply = await replica.call(asked)
-                assert isinstance(reply, peer_messages.ChunksReply)
-                calls = [
-                    Deferred.fromCoroutine(self.puller.fetch(digest, self.peer))
-                    for digest in reply.digests
-                ]
-                outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
-                for ok, result in outcomes:
-                    if not ok:
-                        result.raiseException()
-                    self._count(result)
-            bucket_id, key, record, latest = one
-            records = self.context.keeper.records
-            await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
-        except MissingChunks as error:
-            self.failed += 1
-            log.warn("{key} could not be copied: {why}", key=repr(one[1][:80]), why=error)
+    async def _fetch_chunks(self, record: Record) -> None:
+        """Fetch a record's chunks that are missing or corrupt here. The source may drop its own.
+
+        Raises `MissingChunks` if no member has them.
+        """
+        view, digests = self.context.view, sorted(record.chunk_digests())
+        for i in range(0, len(digests), 1000):
+            lacking = await read_each(view.replica(view.name), digests[i : i + 1000])
+            calls = [Deferred.fromCoroutine(self.puller.fetch(each, self.peer)) for each in lacking]
+            outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
+            for ok, result in outcomes:
+                if not ok:
+                    result.raiseException()
+                self._count(result)

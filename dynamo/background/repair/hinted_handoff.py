@@ -2,8 +2,9 @@
 
 A hint says that a member lacks the record of a key. For each member that is up, the node sends a
 batch of these records, and their chunks where they are missing. It deletes a hint when the member
-has acknowledged the record. If the record changed meanwhile, the hint stays for the next round. No
-progress is stored, because the hints that are left are the work that is left.
+has acknowledged the record, and has verified the chunks that go with the hint. If the record
+changed meanwhile, the hint stays for the next round. No progress is stored, because the hints that
+are left are the work that is left.
 
 If a member refuses a record, or no node has its chunks, the others are still delivered. The hint is
 counted and logged once. A large file is sent in pieces, one in each round, so that the others need
@@ -32,10 +33,12 @@ from dynamo.core.versions.record import Context, Record
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.interfaces import ClusterView, Replica
 from dynamo.log import make_logger
+from dynamo.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
 from dynamo.replica.delivery import (
     deliver_record,
     deliver_to_owners,
     fetch_chunk,
+    hand_over_record,
     other_members,
     send_missing_chunks,
 )
@@ -48,6 +51,9 @@ BATCH = 64
 BATCH_BYTES = 8 * 1024 * 1024
 """A batch for one member ends when its files have this many bytes, so that clients get a turn. Of a
 larger file, one batch brings about so many bytes."""
+
+CONFIRMED_AT_ONCE = 4 * VERIFIED_AT_ONCE
+"""Chunks of one file that its target verifies in one batch."""
 
 TOLD_MIN = 100
 """If a member was never away, people only hear of at least this many hints for it. A few arise
@@ -67,6 +73,14 @@ log = make_logger()
 
 class _SentInPart(Exception):
     """Says that a member has got a piece of a large file, and that there is more of it."""
+
+
+def _note_progress(
+    progress: dict[bytes, tuple[Context, int]], row: bytes, context: Context, done: int
+) -> None:
+    if len(progress) >= PARTIAL_MAX:
+        progress.pop(next(iter(progress)))
+    progress[row] = (context, done)
 
 
 @attrs.define(eq=False)
@@ -108,6 +122,9 @@ class HintedHandoff:
     """For the hints of large files that were sent in part, the context of the record, and how many
     of its chunks the target has."""
 
+    _confirmed: dict[bytes, tuple[Context, int]] = attrs.field(factory=dict)
+    """The same for the chunks that the target has verified, after it has got the record."""
+
     def undeliverable(self) -> dict[str, int]:
         """Return for each member that is up how many of its hints cannot be delivered."""
         return {target: len(rows) for target, rows in self._stuck.items() if rows}
@@ -116,6 +133,7 @@ class HintedHandoff:
         """Try refused hints again, because the member has restarted and may accept them now."""
         self._stuck.pop(target, None)
         self._lacking.clear()
+        self._confirmed.clear()
         self._sent.clear()  # A restarted member has deleted the chunks that no record names.
         if self.records.hints.counts.get(target, 0):
             self._returned.add(target)
@@ -273,9 +291,25 @@ class HintedHandoff:
             bytes_max=BATCH_BYTES,
         )
         if done < len(chunks):
-            if len(self._sent) >= PARTIAL_MAX:
-                self._sent.pop(next(iter(self._sent)))
-            self._sent[row] = (record.context, done)
+            _note_progress(self._sent, row, record.context, done)
+            raise _SentInPart
+
+    async def _confirm_piece(
+        self, replica: Replica, row: bytes, merge: peer_messages.Merge
+    ) -> None:
+        """Make the target verify the next chunks that the hint keeps on this disk.
+
+        Raise `_SentInPart` if there are more.
+        """
+        place, record = (merge.bucket_id, merge.key), merge.record
+        context, done = self._confirmed.pop(row, (record.context, 0))
+        chunks = [digest for version in record.versions for digest in version.chunks]
+        if not chunks or not self.records.read_owned_and_held(*place, whole=False)[1].versions:
+            return  # An owner keeps its own copy.
+        done = done if context == record.context else 0
+        await confirm_chunks(self.view, replica, place, chunks[done : done + CONFIRMED_AT_ONCE])
+        if done + CONFIRMED_AT_ONCE < len(chunks):
+            _note_progress(self._confirmed, row, record.context, done + CONFIRMED_AT_ONCE)
             raise _SentInPart
 
     async def _send_to_target(
@@ -291,10 +325,12 @@ class HintedHandoff:
         """
         view, layout = self.view, self.view.layout
         coming = view.second_ring if layout.stage == "coming" else view.ring
-        await self._send_piece(replica, row, merge.record)
+        if row not in self._confirmed:
+            await self._send_piece(replica, row, merge.record)
         known = await deliver_record(view, replica, merge)
         if merge.record.context and not known:
             raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
+        await self._confirm_piece(replica, row, merge)
         if view.layout != layout:
             raise NotReady("The ring has changed.")
         if layout.stage == "steady" or coming is None:
@@ -303,7 +339,7 @@ class HintedHandoff:
         away = []
         for owner in coming.owners(coming.partition(merge.bucket_id, merge.key), copies):
             if owner == view.name or view.is_healthy(owner):
-                await deliver_record(view, view.replica(owner), merge)
+                await hand_over_record(view, view.replica(owner), merge)
             else:
                 away.append(owner)
         if away:
