@@ -7,6 +7,7 @@ from itertools import permutations
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.core.versions.documents import Document
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
@@ -14,6 +15,7 @@ from dynamo.core.versions.proposals import Proposal, propose_refusal, propose_ve
 from dynamo.core.versions.record import (
     EMPTY,
     LOCKS,
+    REMOVED,
     REPLACED_MAX,
     RETRIED_MS,
     RETRY_KEY_BYTES,
@@ -119,14 +121,31 @@ class Story:
         return self.decide(old, propose_refusal(blank, write, "differs", self.stamp))
 
 
+def is_same(a: Record, b: Record) -> bool:
+    """Return True if two records are equal.
+
+    If a lock has saved a version from its removal, any of its states may have given it its name.
+    """
+    if not any(note.name == REMOVED for version in a.siblings() for note in version.notes):
+        return a == b
+
+    def unnamed(record: Record):
+        (version,) = record.versions
+        writes = {each for each in (version.write, *record.replaced) if len(each) != WRITE_BYTES}
+        return record.context, replace(version, actor="", counter=0, write=b""), writes
+
+    return unnamed(a) == unnamed(b)
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_merging_is_associative_commutative_and_idempotent(kind: str) -> None:
     for seed in range(examples(400)):
         story = Story(seed, kind, 20)
         for _ in range(5):
             three = story.rng.choices(story.made, k=3)
-            whole = story.join(*three)
-            assert all(story.join(*each) == whole for each in permutations(three)), seed
+            results = [story.join(*each) for each in permutations(three)]
+            whole = story.join(*results)
+            assert all(is_same(each, whole) for each in results), seed
             assert all(story.join(whole, each) == whole for each in (whole, *three)), seed
 
 
@@ -165,3 +184,16 @@ def test_a_late_try_a_condition_and_a_plain_write_merge_to_one_result() -> None:
     for order in permutations((first, condition, plain)):
         merged = reduce(lambda a, b: a.merge(b, latest=True), order)
         assert [version.etag for version in merged.versions] == ["try"]
+
+
+def test_a_try_stays_dropped_if_a_node_of_an_older_release_has_dropped_it() -> None:
+    """That node would never take it back, so the replicas would differ until its upgrade."""
+    first, retry = (
+        EMPTY.put(draft("try"), actor=at, stamp=stamp, latest=True)
+        for at, stamp in (("a", 30), ("b", 10))
+    )
+    ((_, decided),) = propose_version(Proposal(b"b", b"k", 2), draft("if"), 15, retry).decision()
+    here = decided.merge(first, latest=True)
+    there = Record(here.context, decided.versions, {draft("try").write: 30})
+    assert here.versions == first.versions
+    assert here.merge(there, latest=True) == there.merge(here, latest=True) == there

@@ -34,6 +34,7 @@ from tests.mutants import (
     of_records,
     of_rings,
     of_storage,
+    of_tries,
 )
 from tests.mutants.patch import Mutant
 from tests.mutants.stories import STORIES, goes_right
@@ -43,6 +44,7 @@ _MODULES = (
     of_dots,
     of_quorums,
     of_storage,
+    of_tries,
     of_hints,
     of_hosts,
     of_antientropy,
@@ -56,6 +58,7 @@ _MODULES = (
 SITUATIONS = {
     **of_conditions.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
+    **of_tries.SITUATIONS_OF,
     **{name: partial(goes_right, story) for name, story in STORIES.items()},
 }
 """For some mutants, a function that plays a situation and returns True if all goes right in it."""

@@ -382,3 +382,18 @@ def test_a_delete_is_remembered_as_long_as_it_may_be_repeated(conflicts: str) ->
     with pytest.raises(Replaced):
         cluster.delete("n3", "k", attempt=FIRST)
     assert live(cluster) == [[b"new"]] * 3
+
+
+@pytest.mark.parametrize(("conflicts", "is_first"), [("siblings", False), ("latest", True)])
+def test_a_try_learns_of_another_that_its_node_has_missed(conflicts: str, is_first: bool) -> None:
+    """A retry asks the owners. A first try hears of it when it asks them for their stamps."""
+    cluster = TestCluster(3, conflicts=conflicts, quorum="strict")
+    cluster.cut("n1")
+    cluster.put("n2", "k", b"one", attempt=FIRST)
+    cluster.put("n2", "k", b"two")
+    cluster.heal()
+    writer = cluster.nodes["n1"].coordinator.writer
+    writer.owners_with_missed_writes = lambda bucket_id, key: ()
+    with pytest.raises(Replaced):
+        cluster.put("n1", "k", b"one", attempt=Attempt(FIRST.write, first=is_first))
+    assert live(cluster) == [[b"two"]] * 3

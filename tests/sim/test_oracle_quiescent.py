@@ -324,3 +324,14 @@ def test_a_wrong_number_of_files_is_a_violation_unless_it_is_two_seconds_old() -
         assert reported.waited == (FRESH_S if len(counts) > 1 else 0.0)
     Reported(run, 3, 3)._bucket_totals(Counter(strict=4))
     assert run.broken() == ["I12"]
+
+
+def test_two_writes_without_a_context_do_not_excuse_each_other() -> None:
+    """Invariant I22. Either may replace the other, but one stays."""
+    run = Run()
+    run.did("w1", 0, 2, seen=None)
+    run.did("w2", 1, 3, seen=None)
+    assert judge(run, "w1") == judge(run, "w2") == []
+    assert judge(run, "") == ["I22"]
+    run.did("d", 2.5, 4, seen=None, deletes=True)
+    assert judge(run, "") == []

@@ -33,7 +33,7 @@ def try_to_put(world: World, name: str, attempt: Attempt) -> Any:
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["runs", "restarts"])
-def test_an_earlier_try_through_a_node_whose_clock_is_ahead_does_not_replace_a_newer_write(
+def test_a_try_from_a_clock_that_is_far_ahead_replaces_no_newer_write(
     restarts: bool,
 ) -> None:
     """The node was cut off. The client has repeated the request through another one since, and has
