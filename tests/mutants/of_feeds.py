@@ -158,6 +158,12 @@ MUTANTS = (
         Edit(f"{PAGE}.is_read", "file <= self._before.passed", "True"),
     ),
     _without(
+        "feed-resolves-hints",
+        "A write counts as resolved although only fallbacks have it.",
+        tests.test_a_write_that_waits_as_a_hint_is_not_resolved,
+        Edit(f"{RESPONDER}._resolve", " and not self.records.hints.has_any()", ""),
+    ),
+    _without(
         "feed-orders-by-own-clock",
         "The members do not learn the orders that a reader gets.",
         tests.test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag,
