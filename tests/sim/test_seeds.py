@@ -52,3 +52,11 @@ def test_many_seeds_have_every_kind_of_fault_and_violate_no_invariant() -> None:
     assert hours is not None
     assert float(hours[1]) >= 2.0
     assert float(hours[2]) >= 2.0 * 4.5
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
+    outcome = running.run_seed_with_retries(seed)
+    assert [violation.text for violation in outcome.tally.violations] == []
+    assert all(outcome.tally.exercised[name] for name in ("I19", "I22", "I23", "I24"))
