@@ -44,6 +44,8 @@ def request(
         if answer.status != 503:
             break
         time.sleep(1)
+    if answer.status == 403 and not KEY:
+        raise SystemExit("This cluster asks for an access key. Set DYNAMO_KEY to ID.SECRET.")
     if answer.status not in (200, 201, 404, 412):
         raise SystemExit(f"{method} {BUCKET}{path} has failed: {answer.read().decode()}")
     return answer.status, answer.read()

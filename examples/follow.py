@@ -37,6 +37,8 @@ def read_page(bucket: str, position: str, wait_s: int) -> dict:
                 return json.load(answer)
         except urllib.error.HTTPError as error:
             why = json.load(error)["detail"]
+            if error.status == 403 and not KEY:
+                why += " Set DYNAMO_KEY to ID.SECRET."
             if error.status != 503:
                 break
         except OSError as error:

@@ -41,6 +41,8 @@ def request(
         answer = error
     except urllib.error.URLError as error:
         raise SystemExit(f"No node answers at {url}: {error.reason}") from None
+    if answer.status == 403 and not KEY:
+        raise SystemExit("This cluster asks for an access key. Set DYNAMO_KEY to ID.SECRET.")
     return answer.status, answer.read(), answer.headers.get("X-Dynamo-Context", "")
 
 

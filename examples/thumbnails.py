@@ -49,6 +49,8 @@ def request(method: str, path: str, body: bytes | None = None, kind: str = "") -
         with urllib.request.urlopen(asked, timeout=8, context=TLS) as answer:
             return bytes(answer.read())
     except urllib.error.HTTPError as error:
+        if error.status == 403 and not KEY:
+            raise OSError("It asks for an access key. Set DYNAMO_KEY to ID.SECRET.") from None
         if error.status != 404:
             raise
         return None

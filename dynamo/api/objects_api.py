@@ -415,6 +415,7 @@ class ObjectsApi:
             300: Returned(_Siblings, headers=FOUND),
         },
         errors=(NoSuchFile, NoSuchVersion, *READ_ERRORS),
+        error_headers={404: FOUND},
         has_head=True,
     )
     async def get_object(self, request: Request, bucket: str, key: str) -> Answer | None:

@@ -86,6 +86,11 @@ def test_the_certificate_is_checked(machine: Machine, example: str) -> None:
     assert "Traceback" not in printed
 
 
+@pytest.mark.parametrize("example", ["shopping_cart.py show", "follow.py carts 0", "commit_log.py"])
+def test_an_example_without_a_key_says_how_to_give_one(machine: Machine, example: str) -> None:
+    assert "Set DYNAMO_KEY" in machine.run(f"! env -u DYNAMO_KEY python {EXAMPLES}/{example} 2>&1")
+
+
 @pytest.mark.long
 def test_a_node_is_embedded_beside_the_cluster_and_in_its_place(tmp_path: Path) -> None:
     stored = "stored by a program that is its own server\n"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from http import HTTPStatus
 from typing import Any
 
+import attrs
 from klein import Klein
 from msgspec import structs
 from werkzeug.routing import Rule
@@ -59,13 +60,13 @@ _OF_ALL = {
     431: "The headers are too long.",
     500: "The node had an unexpected error. Its log has the details.",
     503: "Too few nodes answered, or this one is busy or not ready. Try again, or another node.",
+    507: "The disks have no room for this.",
 }
 _OF_CHANGES = {
     408: "The body did not arrive in time.",
     413: "The body or the metadata are too large.",
     415: "The body has a type or an encoding that is not taken here.",
     501: "A header asks for something that this route does not do.",
-    507: "The disks have no room for this.",
 }
 _OF_BROWSERS = {401: "The access key is missing or wrong. A browser asks its user for one."}
 _SHARED = _OF_ALL | _OF_CHANGES | _OF_BROWSERS
@@ -78,7 +79,7 @@ _ERROR_HEADERS: dict[int, Named] = {
 }
 _PATH = {"bucket": BucketName, "key": FileName}
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
-_UNDESCRIBED = RouteDescription("Node", {200: Returned()}, {}, {}, {}, None, (), False)
+_UNDESCRIBED = RouteDescription("Node", {200: Returned()}, {}, {}, {}, None, (), {}, False)
 
 
 def build_document(apps: Iterable[Klein], *, is_open: bool = False) -> dict[str, Any]:
@@ -179,6 +180,8 @@ class _Builder:
         }
         if method == "HEAD":
             own = {status: Returned(None, text) for status, text in common.items()} | own
+        for status, headers in route.error_headers.items():
+            own[status] = attrs.evolve(own[status], headers=headers)
         found = {
             status: self._response(status, response, has_body=method != "HEAD")
             for status, response in {**own, **route.answers}.items()

@@ -61,6 +61,7 @@ class RouteDescription:
     headers: Named
     body: Body | None
     errors: Sequence[type[DynamoError] | DynamoError]
+    error_headers: Mapping[int, Named]
     has_head: bool
 
 
@@ -73,6 +74,7 @@ def describe(
     headers: Named = _NONE,
     body: Body | None = None,
     errors: Sequence[type[DynamoError] | DynamoError] = (),
+    error_headers: Mapping[int, Named] = MappingProxyType({}),
     has_head: bool = False,
 ) -> Callable[[Handler], Handler]:
     """Return a decorator that describes a handler. Put it below `@app.route`.
@@ -82,13 +84,15 @@ def describe(
     what it gives to `read_json`. `has_head` lists HEAD as an operation of its own.
 
     `errors` are those that not every route has. A bucket in the path implies `NoSuchBucket`. For a
-    class without a fixed code, give an example of the error.
+    class without a fixed code, give an example of the error. `error_headers` are by status.
     """
     responses = {
         status: answer if isinstance(answer, Returned) else Returned(answer)
         for status, answer in answers.items()
     }
-    description = RouteDescription(tag, responses, path, query, headers, body, errors, has_head)
+    description = RouteDescription(
+        tag, responses, path, query, headers, body, errors, error_headers, has_head
+    )
 
     def decorate(handler: Handler) -> Handler:
         setattr(handler, _ATTRIBUTE, description)  # Klein copies it to the endpoint.
