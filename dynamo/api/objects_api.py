@@ -69,6 +69,7 @@ from dynamo.api.write_headers import (
 from dynamo.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.requests import ListEntry, WriteResult
+from dynamo.core.input.values import SIZE
 from dynamo.core.ring.hosts import host_of
 from dynamo.core.versions.actors import node_of, short_names
 from dynamo.core.versions.bucket import Bucket, BucketProperties
@@ -109,7 +110,7 @@ _LIST_PARAMETERS: Named = {
 _WRITE_ERRORS = (Replaced, TooManyVersions, PreconditionFailed)
 _VERSION: Named = {"X-Dynamo-Version": about(str, "The id of this version.")}
 
-_Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes")]
+_Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
 
 
 class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
