@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -25,13 +24,13 @@ class OpenApi:
     """The route `/openapi.json`, which describes `apps` and itself.
 
     `aside` runs a long computation outside the reactor's thread. The document is built there, when
-    the first client asks for it.
+    the first client asks for it. `is_open` is True if clients need no key.
     """
 
     app = ApiRoutes()
 
-    def __init__(self, apps: Sequence[Klein], aside: Run) -> None:
-        self._apps, self._aside = apps, aside
+    def __init__(self, apps: Sequence[Klein], aside: Run, *, is_open: bool = False) -> None:
+        self._apps, self._aside, self._is_open = apps, aside, is_open
         self._building = DeferredLock()
         self._built: tuple[str, bytes] | None = None
 
@@ -48,14 +47,16 @@ class OpenApi:
         """Get this description of the API."""
         async with self._building:
             if self._built is None:
-                self._built = await self._aside(partial(self._build, not request.access.is_limited))
+                self._built = await self._aside(self._build)
         etag, body = self._built
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
         if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) != "serve":
             return Answer(304, headers)
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 
-    def _build(self, is_open: bool) -> tuple[str, bytes]:
+    def _build(self) -> tuple[str, bytes]:
         """Return the ETag and the bytes of the document."""
-        body = msgspec.json.encode(build_document([*self._apps, OpenApi.app], is_open=is_open))
+        body = msgspec.json.encode(
+            build_document([*self._apps, OpenApi.app], is_open=self._is_open)
+        )
         return f'"{blake3(body).hexdigest(16)}"', body
