@@ -178,6 +178,7 @@ $(STAMP): setup.py
 	echo "Installed in $$(( $$(date +%s) - start )) s."
 
 # Restic comes from the system's packages. Only its file is taken, so this needs no rights.
+# MinIO and Garage, to which mirrors are tested, come from conda-forge.
 $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/package.json
 	@set -e; \
 	echo "Installing S3 clients into $(CLIENTS); this takes a few minutes..."; \
@@ -192,5 +193,9 @@ $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/pac
 	if ! command -v restic >/dev/null && command -v apt-get >/dev/null; then \
 		(cd $(CLIENTS) && apt-get download --quiet=2 restic && dpkg -x restic_*.deb restic \
 			&& mv restic/usr/bin/restic bin/) || true; \
+	fi; \
+	if command -v micromamba >/dev/null; then \
+		micromamba create --quiet --yes --prefix $(abspath $(CLIENTS))/stores --channel conda-forge \
+			minio-server garage && ln -s ../stores/bin/minio ../stores/bin/garage $(CLIENTS)/bin; \
 	fi; \
 	touch $@
