@@ -82,7 +82,7 @@ def describe_content(more: Named) -> dict[int, Returned]:
     return {
         200: Returned(ANY_CONTENT, whole, headers),
         206: Returned(ANY_CONTENT, "The range of the file.", headers | covered),
-        304: UNCHANGED,
+        304: Returned(None, UNCHANGED.text, headers),
     }
 
 
