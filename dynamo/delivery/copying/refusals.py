@@ -36,6 +36,7 @@ _OF_ALL_FILES = frozenset(
 )
 """The codes of errors that any other file would get too."""
 
+_ONLY_DENIED = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
 _NEW_KEY = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
 
 
@@ -66,7 +67,8 @@ class StoreRefused(DeliveryFailed):
         self.region = _find_region(answer, self.said)
         text = f"The other store has answered {answer.status} {self.store_code}".strip()
         text += f": {self.said.rstrip('.')}." if self.said else "."
-        is_busy = status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
+        is_busy = "cap exceeded" in self.said  # B2 says so when an account is at its limit.
+        is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
         # Garage tells it only in words.
         self.is_about_signature = (
             status == 403 and "signature" in f"{self.store_code} {self.said}".lower()
@@ -93,8 +95,16 @@ class StoreRefused(DeliveryFailed):
             return f"{where}Nodes follow no redirect, so give the URL at which the bucket is."
         if code == "NoSuchKey" and asked.method and not asked.key:
             return "If the host's name begins with that of the bucket, move it to the URL's end."
-        if self.status == 403 and code in ("AccessDenied", "") and asked.key_id:
-            return _name_right(asked)
+        if not code and asked.method not in ("", "HEAD"):
+            return (
+                "That is no error of S3. It may come from a proxy on the way, from another kind of "
+                "server, or from a port that wants https."
+            )
+        if code == "MetadataTooLarge":
+            return "Store the file here with less metadata."
+        # Other words name another cause, such as a lock, a KMS key or a full account.
+        if self.status == 403 and asked.key_id and _ONLY_DENIED.fullmatch(self.said):
+            return _name_right(asked) if code in ("AccessDenied", "") else ""
         return ""
 
 

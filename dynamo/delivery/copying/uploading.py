@@ -197,6 +197,8 @@ class Uploader:
         """Return the tags of a copy, or None if the store tells none. `query` names a version."""
         query = {**query, "tagging": ""}
         answer = await self.target.ask("GET", key, query, accept=(*_NO_TAGS, 404))
+        if answer.status == 404:  # Some stores say so of a file without tags.
+            return {}
         # A store that does not know the parameter answers with the file.
         if answer.status != 200 or b"<Tag" not in answer.body[:200]:
             return None
