@@ -22,6 +22,7 @@ from twisted.web.iweb import IBodyProducer, IResponse
 from zope.interface import implementer
 
 from dynamo.delivery.targets import DeliveryFailed
+from dynamo.delivery.trust import Untrusted
 
 HEAD_BYTES_MAX = 64 * 1024
 """Bytes of an answer before its body."""
@@ -277,12 +278,8 @@ class _Upload:
 
 def explain_loss(reason: Failure) -> DeliveryFailed:
     """Return the error for a connection that has ended before an answer."""
-    if "certificate verify failed" in str(reason.value):
-        return DeliveryFailed(
-            "The certificate is not valid for this host, or no trusted authority has signed it. If "
-            "the authority is your own, give the target its file as `ca`.",
-            is_down=True,
-        )
+    if isinstance(reason.value, Untrusted):
+        return DeliveryFailed(reason.value.why, is_down=True)
     if reason.check(SSL.Error):
         return DeliveryFailed("TLS has failed. Check whether the port speaks https.", is_down=True)
     return ClosedEarly("The connection was closed without an answer.")

@@ -15,6 +15,27 @@ from zope.interface import implementer
 
 from dynamo.core.delivery.addresses import read_ip
 
+_UNSIGNED = (
+    "No trusted authority has signed it. If the authority is your own, give the target its file as "
+    "`ca`. Otherwise let the target send the whole chain."
+)
+_CAUSES = {
+    **dict.fromkeys((2, 7, 18, 19, 20, 21), _UNSIGNED),
+    9: "It has not begun, or its authority has not. Check the clock of this node.",
+    10: "It has ended, or its authority has. Renew it, or check the clock of this node.",
+    26: "It is not for servers. Get one that allows serverAuth.",
+    **dict.fromkeys((66, 67, 68), "Its key or its signature is too weak. Get a new one."),
+}
+"""What OpenSSL's codes for a refused certificate mean."""
+
+
+class Untrusted(SSL.Error):
+    """A certificate that is refused, with the reason."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__([("", "", "certificate verify failed")])  # Twisted reads this form.
+        self.why = f"The certificate is not valid. {why}"
+
 
 def read_authorities(ca: str) -> list[x509.Certificate]:
     """Return the certificates in a PEM text. Raise `ValueError` if it has none."""
@@ -48,7 +69,12 @@ class TargetTrust:
         return connection
 
     def _is_accepted(self, _: Any, shown: crypto.X509, error: int, depth: int, is_ok: int) -> bool:
-        return bool(is_ok) and (depth > 0 or self._is_named_in(shown))
+        """Return True, or raise `Untrusted`. pyOpenSSL lets the handshake fail with that error."""
+        if not is_ok:
+            raise Untrusted(_CAUSES.get(error, f"OpenSSL refuses it with the code {error}."))
+        if depth == 0 and not self._is_named_in(shown):
+            raise Untrusted(f"Its host names (subjectAltName) lack {self._host}. Use one of them.")
+        return True
 
     def _is_named_in(self, shown: crypto.X509) -> bool:
         try:

@@ -93,8 +93,12 @@ async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> No
 
     try:
         assert (await ask("localhost", wrong + right, bytes(3_000_000))).body == b"hi"
-        for host, ca in (("localhost", ""), ("localhost", wrong), ("127.0.0.1", right)):
-            with pytest.raises(DeliveryFailed, match="certificate is not valid"):
+        for host, ca, why in (
+            ("localhost", "", "No trusted authority"),
+            ("localhost", wrong, "No trusted authority"),
+            ("127.0.0.1", right, "Its host names .* lack 127.0.0.1"),
+        ):
+            with pytest.raises(DeliveryFailed, match=f"certificate is not valid. {why}"):
                 await ask(host, ca)
         own.append(("0.0.0.0", port))
         with pytest.raises(DeliveryFailed, match="is a port of this cluster"):
