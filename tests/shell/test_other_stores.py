@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import time
 import unicodedata
 from email.header import decode_header, make_header
@@ -373,3 +374,39 @@ def test_two_names_that_r2_takes_for_one_do_not_destroy_each_other():
     scene.here.ask("DELETE", f"/box/{quote(apart)}")
     settle(scene.here)
     assert scene.store.bodies() == {composed: b"first"}
+
+
+def test_a_file_that_r2_would_unpack_is_compared_as_it_is_stored():
+    scene = Scene(R2)
+    scene.here.put("a", gzip.compress(bytes(999)), content_encoding="gzip")
+    scene.copy()
+    assert (scene.verify(), len(scene.calls("PUT"))) == ({}, 1)
+
+
+def test_an_upload_that_ceph_has_lost_begins_anew():
+    scene = Scene(Ceph)
+
+    def lose_upload(call):
+        if call.name == "POST uploadId":
+            scene.store.rules.clear()
+            scene.store.uploads.clear()
+
+    scene.store.rules.append(lose_upload)
+    body = scene.put_parts("a", 10)
+    scene.copy()
+    assert scene.store.bodies() == {"a": body}
+
+
+def test_an_error_page_of_a_proxy_is_not_blamed_on_the_key():
+    scene = Scene()
+    scene.store.reply_to = lambda call: (403, {}, b"<html>Blocked</html>")
+    assert "may come from a proxy" in str(scene.add(409))
+
+
+def test_a_header_that_b2_refuses_is_left_out():
+    scene = Scene(B2)
+    scene.here.put("a", content_disposition="inline; filename=a(2).png", content_language="de")
+    scene.copy()
+    assert {"content-disposition", "content-language"} & scene.store.current(
+        "a"
+    ).headers.keys() == {"content-language"}

@@ -6,6 +6,7 @@ They run on any reactor. They check no secret, which the tests with MinIO and Ga
 from __future__ import annotations
 
 import base64
+import gzip
 import hashlib
 import re
 import unicodedata
@@ -289,13 +290,24 @@ class Ceph(OtherStore):
     def check(self, call: Call) -> None:
         if "key-marker" in call.query and "version-id-marker" not in call.query:
             call.query["key-marker"] = call.query["key-marker"][:-1]
+        if call.name == "POST uploadId" and call.query["uploadId"] not in self.uploads:
+            raise Refusal(500, "InternalError")
 
 
 class R2(OtherStore):
-    """It has no versions and no tags, wants even parts, and normalizes names."""
+    """It has no versions and no tags, wants even parts, normalizes names, and unpacks files."""
 
     def fold(self, key: str) -> str:
         return unicodedata.normalize("NFC", key)
+
+    def get(self, call: Call) -> Reply:
+        status, told, body = super().get(call)
+        if told.get("content-encoding") == "gzip" and "gzip" not in call.headers["accept-encoding"]:
+            del told["content-encoding"]
+            return status, told | {"etag": f"W/{told['etag']}"}, gzip.decompress(body)
+        return status, told, body
+
+    head = get
 
     def check(self, call: Call) -> None:
         for name in call.headers.keys() & {"x-amz-tagging", SSE}:

@@ -138,12 +138,26 @@ class RemoteBucket:
                 break
             else:
                 raise error
+        if (
+            key
+            and method in ("GET", "HEAD")
+            and query.keys() <= {"versionId"}
+            and _is_unpacked(answer)
+        ):
+            packed = await self._exchange(asked, headers, body, store_key, takes_packed=True)
+            answer = answer if packed.status >= 300 or _is_unpacked(packed) else packed
         if answer.is_cut:
             raise DeliveryFailed("The answer of the other store is too long, or has broken off.")
         return answer
 
     async def _exchange(
-        self, asked: StoreRequest, headers: Headers, body: Payload, store_key: StoreKey
+        self,
+        asked: StoreRequest,
+        headers: Headers,
+        body: Payload,
+        store_key: StoreKey,
+        *,
+        takes_packed: bool = False,
     ) -> TargetAnswer:
         method = asked.method.encode()
         path = quote(f"/{self.name}/{asked.key}" if asked.key else f"/{self.name}").encode()
@@ -154,6 +168,8 @@ class RemoteBucket:
             fields[b"content-md5"] = base64.b64encode(body.md5)
         if store_key.id:
             fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
+        if takes_packed:  # It is not signed, because Cloudflare changes it on the way.
+            fields[b"accept-encoding"] = b"gzip, br, zstd"
         pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
         is_completion = method == b"POST" and "uploadId" in asked.query
         try:
@@ -253,6 +269,15 @@ def xml_in(answer: TargetAnswer) -> Element:
     if root.tag == "Error":
         raise StoreRefused(answer)
     return root
+
+
+def _is_unpacked(answer: TargetAnswer) -> bool:
+    """Return True if a store may have decompressed a file that has a Content-Encoding, as R2 does.
+
+    Asking for compression from the start would let it compress the other files.
+    """
+    is_weak = answer.headers.get(b"etag", b"").startswith(b"W/")
+    return answer.status < 300 and (is_weak or b"content-length" not in answer.headers)
 
 
 async def _once(data: bytes) -> AsyncGenerator[bytes, None]:

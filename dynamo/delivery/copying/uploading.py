@@ -40,6 +40,9 @@ PUT_BYTES_MAX = 5 * 1024**3
 UNFINISHED_MAX = 100
 """Interrupted uploads that a mirror remembers, so that it can go on with them."""
 
+FAILURES_MAX = 3
+"""Tries with an internal error after which an upload begins anew. Ceph answers so if it is gone."""
+
 _MD5 = re.compile("[0-9a-f]{32}")
 _NO_TAGS = (400, 403, 405, 501)
 """The statuses of a store that keeps no tags, or does not let the key use them."""
@@ -56,6 +59,8 @@ class _Unfinished:
     spans: Spans
     id: str
     etags: list[str] = attrs.field(factory=list)
+    failures: int = 0
+    """Internal errors of the store since the last part has arrived."""
 
 
 @attrs.define(eq=False)
@@ -133,6 +138,7 @@ class Uploader:
                 answer = await self.target.put_part(key, upload.id, number, body)
                 # Another task, such as a repair, may send the same upload.
                 upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, body))]
+                upload.failures = 0
             listed = "".join(
                 f'<Part><PartNumber>{n}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
                 for n, etag in enumerate(upload.etags, 1)
@@ -143,7 +149,11 @@ class Uploader:
             ask = partial(self.target.ask, "POST", key, {"uploadId": upload.id}, body=body)
             answer = await self.habits.send("complete", ask, condition)
         except StoreRefused as error:
-            if error.status < 500 and not error.is_down and error.store_code != "RequestTimeout":
+            upload.failures += error.status == 500
+            is_final = (
+                error.status < 500 and not error.is_down and error.store_code != "RequestTimeout"
+            )
+            if is_final or upload.failures >= FAILURES_MAX:
                 await self.give_up(key)
             raise
         # Status 200 and blanks only say that the store has begun.
