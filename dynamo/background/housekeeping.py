@@ -13,6 +13,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.background.repair.isolated_files import IsolatedFiles
+from dynamo.background.version_counting import VersionCounting
 from dynamo.core.barriers import GracePeriods
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
@@ -40,12 +41,16 @@ class IndexMaintenance:
     change meanwhile. That is certain because the same task writes it, and only after the count. It
     writes when many changes wait in memory, or when nothing else is written.
 
-    Trees are counted again if a bucket's number of copies changes.
+    Trees are counted again if a bucket's number of copies changes. When all that is done, the task
+    counts the files of buckets with versioning.
     """
 
     merkle_index: MerkleIndex
     records: RecordStore
     buckets: BucketTable
+    _versions: VersionCounting = attrs.field(
+        default=attrs.Factory(lambda self: VersionCounting(self.records, self.buckets), True)
+    )
     _flushing: bool = False
     _commits: int = -1
     """The number of commits at the last step. If it has not changed, nothing else is written."""
@@ -64,7 +69,7 @@ class IndexMaintenance:
         quiet, self._commits = records.committer.commits == self._commits, records.committer.commits
         index = records.key_index
         self._flushing = len(index.pending) >= PENDING or (quiet and index.is_behind)
-        return self._flushing
+        return self._flushing or await self._versions.step()
 
 
 class DeletedBucket(NamedTuple):

@@ -52,7 +52,9 @@ def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
         return MISSING
     then, today = datetime.fromtimestamp(seconds), datetime.fromtimestamp(now)
     day = "today" if then.date() == today.date() else f"{then:%Y-%m-%d}"
-    return f"{day} {then:%H:%M:%S}" if with_seconds else f"{day} {then:%H:%M}"
+    comes_twice = then.replace(fold=0).timestamp() != then.replace(fold=1).timestamp()
+    zone = f"{then.astimezone():%z}" if comes_twice else ""  # The clocks were put back.
+    return f"{day} {then:%H:%M:%S}{zone}" if with_seconds else f"{day} {then:%H:%M}{zone}"
 
 
 def epoch(iso: str | None) -> float | None:

@@ -27,7 +27,7 @@ function restoreFolder(prefix, how) {
 function restore({name, isFolder}) {
   if (isFolder) return restoreFolder(name);
   const {bucket, folder} = listing;
-  restoreFile(bucket, name).then(() => report(bucket, folder, `Restored “${shortName(name, folder)}”.`),
+  restoreFile(bucket, name).then(remarks => report(bucket, folder, `Restored “${shortName(name, folder)}”. ${remarks}`.trim()),
     error => report(bucket, folder, error.message, true));
 }
 

@@ -45,7 +45,7 @@ function historyRow(version, read, changed) {
   const isShown = isOld && shown?.id === version.id;
   return html`<li class=${version.deleted ? "removed" : version.latest ? "current" : ""}>
     <div class="row">
-      <span><time datetime=${version.modified} title=${new Date(version.modified).toLocaleString("en-GB")}>${when}</time>
+      <span><time datetime=${version.modified} title=${new Date(version.modified).toLocaleString("en-GB", {dateStyle: "medium", timeStyle: "medium"})}>${when}</time>
         <span class="dim">${version.deleted ? "deleted" : size(version.size)}</span></span>
       ${version.latest && !version.deleted ? html`<span class="badge calm">current</span>` : nothing}
       ${isOld ? html`<button class="quiet" aria-label="Open the version of ${when}" aria-expanded=${isShown}
@@ -82,7 +82,7 @@ async function restore(version, changed) {
   past.isBusy = true;
   redraw();
   const news = await restoreFile(bucket, key, version.id).then(
-    () => ({text: `The file is again as it was at ${time(version.modified)}.`}),
+    remarks => ({text: `The file is again as it was at ${time(version.modified)}. ${remarks}`.trim()}),
     error => ({text: error.message, isBad: true}));
   past.isBusy = false;
   if (bucket !== past.bucket || key !== past.key) return;

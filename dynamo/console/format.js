@@ -42,7 +42,8 @@ export function time(iso, now = new Date()) {
   const then = new Date(iso);
   const clock = then.toLocaleTimeString("en-GB");
   if (then.toDateString() === now.toDateString()) return clock;
-  return `${then.toLocaleDateString("en-GB", {day: "numeric", month: "short"})} ${clock.slice(0, 5)}`;
+  const year = then.getFullYear() === now.getFullYear() ? undefined : "numeric";
+  return `${then.toLocaleDateString("en-GB", {day: "numeric", month: "short", year})} ${clock}`;
 }
 
 /** Return a day as people say it, such as "today 15:37", "yesterday 9:05" or "12 Dec". */

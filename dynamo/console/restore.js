@@ -4,27 +4,36 @@ import {pathOf, post} from "./api.js";
 import {now} from "./cluster_state.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
-import {count, files, time} from "./format.js";
+import {count, days, files, time} from "./format.js";
 
 /** The preview asks so often, for up to 1,000 files each time. */
 const LOOKS_MAX = 5;
 const NAMES_SHOWN = 4;
 const PAUSE_MS = 200;
 
-/** Restore one file: its `version`, or without one its last content. */
-export const restoreFile = (bucket, key, version) => post(`${pathOf(bucket)}/restore`, {key, version});
+/** The codes of files that cannot come back because their versions are gone. */
+const GAPS = ["not_kept", "maybe_not_kept"];
+
+/** Restore one file: its `version`, or without one its last content. Return the node's remarks as a text. */
+export const restoreFile = (bucket, key, version) => post(`${pathOf(bucket)}/restore`, {key, version})
+  .then(told => (told.files[0].remarks ?? []).map(remark => remark.detail).join(" "));
 
 /** Ask the node for part after part. Call `told(sum)` after each, until it returns false. */
 async function restoreParts(bucket, wanted, told) {
-  const sum = {restored: 0, deleted: 0, unchanged: 0, newer: 0, failed: 0, examples: [], failure: null, next: ""};
+  const sum = {restored: 0, deleted: 0, unchanged: 0, newer: 0, failed: 0, examples: [], failure: null, remarks: new Map(), next: ""};
   do {
     const part = await post(`${pathOf(bucket)}/restore`, {...wanted, start_after: sum.next});
     for (const file of part.files) {
-      sum[file.outcome] += 1;
-      if (file.outcome === "failed") sum.failure ??= file;
+      const isGap = GAPS.includes(file.code);
+      if (!isGap) sum[file.outcome] += 1;
+      if (file.outcome === "failed" && !isGap) sum.failure ??= file;
+      for (const {code, detail} of file.code ? [file] : file.remarks ?? []) {
+        if (!sum.remarks.has(code)) sum.remarks.set(code, {key: file.key, detail, others: -1});
+        sum.remarks.get(code).others += 1;
+      }
       if (file.outcome === "restored" && sum.examples.length < NAMES_SHOWN) sum.examples.push(file);
     }
-    sum.next = part.next;
+    Object.assign(sum, {next: part.next, wholeSince: part.whole_since, keptDays: part.kept_days});
   } while (told(sum) && sum.next !== null);
   return sum;
 }
@@ -35,8 +44,9 @@ const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).
 /** Return the request for the fields of the dialog, or null while the time is not complete. */
 function requestOf(prefix, {how, moment, exact}) {
   if (how !== "moment") return {prefix};
+  // Without a fraction, the time includes all of its second, as the times in the lists do.
   const then = new Date(moment);
-  return Number.isNaN(then.getTime()) ? null : {prefix, as_of: then.toISOString(), delete_newer: Boolean(exact)};
+  return Number.isNaN(then.getTime()) ? null : {prefix, as_of: then.toISOString().replace(".000", ""), delete_newer: Boolean(exact)};
 }
 
 /** Ask how to restore a folder, show what would change, and do it. Then call `done` with a sentence. */
@@ -67,7 +77,7 @@ export function askToRestore(bucket, prefix, done, how = "deleted") {
       <label ?hidden=${!isMoment}>The moment, in your time zone <input type="datetime-local" name="moment" step="1" value=${before}></label>
       <label class="check" ?hidden=${!isMoment}><input type="checkbox" name="exact"> Also delete files that did not exist then</label>
       <div class="effect" role="status">${isBusy ? `Restoring… ${files(state.done?.restored ?? 0)} so far.` : wanted ? outlook(state, prefix) : "Choose a day and a time."}</div>
-      <p class="dim">Nothing is lost: what is there now stays as an old version.</p>`;
+      <p class="dim">What is there now stays as an old version${state.plan?.keptDays ? `, for ${days(state.plan.keptDays)}` : ""}.</p>`;
   };
   const dialog = openDialog({
     title: html`Restore <bdi>${readable(prefix || bucket)}</bdi>`,
@@ -80,7 +90,7 @@ export function askToRestore(bucket, prefix, done, how = "deleted") {
         dialog.draw();
         return dialog.isOpen();
       });
-      done(summary(sum));
+      done(summary(sum, prefix));
       if (sum.failure) throw new Error(`Not restored: ${files(sum.failed)}, such as “${readable(sum.failure.key)}”. ${sum.failure.detail}`);
     },
   });
@@ -99,11 +109,20 @@ function outlook({plan, error}, prefix) {
       <span class="dim">last change ${time(changed)}</span></li>`)}
       ${restored > examples.length ? html`<li class="dim">and ${count(restored - examples.length)} more</li>` : nothing}</ul>
     ${deleted ? html`<p>${least}${files(deleted)} did not exist then, and will be deleted.</p>` : nothing}
-    ${newer ? html`<p>${least}${files(newer)} did not exist then, and will stay.</p>` : nothing}`;
+    ${newer ? html`<p>${least}${files(newer)} did not exist then, and will stay.</p>` : nothing}
+    ${caveats(plan, prefix).map(text => html`<p>${text}</p>`)}`;
 }
 
-const summary = ({restored, deleted, next}) => [
-  restored ? `Restored ${files(restored)}.` : "No file was restored.",
-  deleted ? `Deleted ${files(deleted)} that did not exist then.` : "",
-  next === null ? "" : "You have stopped the restore before its end.",
+/** Return sentences on all that does not come back as it was. */
+function caveats({remarks, wholeSince}, prefix) {
+  const said = [...remarks.values()].map(({key, detail, others}) =>
+    `“${readable(key.slice(prefix.length) || key)}”${others ? ` and ${count(others)} more` : ""}: ${detail}`);
+  return wholeSince ? [...said, `Files that were deleted before ${time(wholeSince)} may be gone without a trace.`] : said;
+}
+
+const summary = (sum, prefix) => [
+  sum.restored ? `Restored ${files(sum.restored)}.` : "No file was restored.",
+  sum.deleted ? `Deleted ${files(sum.deleted)} that did not exist then.` : "",
+  sum.next === null ? "" : "You have stopped the restore before its end.",
+  ...caveats(sum, prefix),
 ].join(" ");

@@ -302,18 +302,14 @@ def build_apis(
         room=self_check.room,
     )
     keys_api = KeysApi(keys, coordinator, agreed_clock)
-    mirrors = self_check.deliveries.kinds["copy"]
-    assert isinstance(mirrors, Mirrors)
     s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
     apps = (
         FormsApi(coordinator, partial(status, view)).app,
         ObjectsApi(coordinator).app,
         VersionsApi(coordinator).app,
         ChangesApi(changes).app,
-        DeliveriesApi(coordinator, self_check.deliveries).app,
-        MirrorsApi(mirrors).app,
-        RemotesApi(mirrors).app,
-        RestoreApi(coordinator, agreed_clock).app,
+        *_delivery_apis(coordinator, self_check),
+        RestoreApi(coordinator, agreed_clock, config.lifecycle.day_seconds).app,
         SettingsApi(coordinator).app,
         operating.app,
         keys_api.app,
@@ -324,7 +320,15 @@ def build_apis(
         ).app,
         *_state_apis(self_check, journal, streams),
     )
-    return (*apps, OpenApi(apps, aside).app)
+    return (*apps, OpenApi(apps, aside, is_open=not self_check.asks_for_keys).app)
+
+
+def _delivery_apis(coordinator: Coordinator, self_check: SelfCheck) -> tuple[ApiRoutes, ...]:
+    """Return the web applications for webhooks and mirrors."""
+    mirrors = self_check.deliveries.kinds["copy"]
+    assert isinstance(mirrors, Mirrors)
+    deliveries = DeliveriesApi(coordinator, self_check.deliveries)
+    return deliveries.app, MirrorsApi(mirrors).app, RemotesApi(mirrors).app
 
 
 def _state_apis(

@@ -321,6 +321,10 @@ class BucketSizesReply(PeerReply, frozen=True, array_like=True, tag=19):
     complete: bool
     """False if the peer knows that it has missed writes."""
 
+    hidden: tuple[tuple[bytes, int, bool], ...] = ()
+    """For buckets with versioning: the id, how many of the files in `sizes` are old versions or
+    delete markers, and whether that number is exact."""
+
 
 class ChunksReply(PeerReply, frozen=True, array_like=True, tag=7):
     """Digests of the requested chunks that the peer does not have."""

@@ -26,4 +26,4 @@ def test_a_time_without_a_zone_is_local(text, utc, monkeypatch):
     monkeypatch.setenv("TZ", "CET-1")
     time.tzset()
     now = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
-    assert read_time(text, now) == f"{utc}+00:00"
+    assert datetime.fromisoformat(read_time(text, now)) == datetime.fromisoformat(f"{utc}Z")

@@ -7,7 +7,6 @@ import json
 import pytest
 
 from dynamo.coordinator.buckets.bucket_totals import FRESH_S
-from dynamo.coordinator.versioning import file_counts
 from tests.support.s3 import API_PORT, S3Cluster
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -59,12 +58,6 @@ def test_versions_and_deleted_files_do_not_count_as_files(versioned):
     versioned.put("gone", b"back", "docs")
     versioned.cluster.pass_time(FRESH_S)
     assert ask(versioned, "GET", "buckets")["buckets"][0]["objects"] == 2
-
-
-def test_the_files_among_many_versions_are_estimated(versioned, monkeypatch):
-    monkeypatch.setattr(file_counts, "LISTED_MAX", 4)
-    told = ask(versioned, "GET", "buckets/docs")
-    assert (told["objects"], told["versions"], told["exact"]) == (1, 5, False)
 
 
 def test_the_copies_of_a_file_are_those_of_its_current_version(versioned):

@@ -9,7 +9,8 @@ from urllib.parse import quote
 
 import pytest
 
-from dynamo.api.buckets import restore_api
+from dynamo.api.buckets import restore_work
+from dynamo.api.object_response import timestamp
 from dynamo.coordinator.versioning import restoring
 from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS, S3Cluster
@@ -20,7 +21,7 @@ class Box:
 
     def __init__(self, size=1, **settings):
         self.s3 = S3Cluster(size, **settings)
-        self.credential = ADMIN if settings else None
+        self.credential = ADMIN if "access" in settings else None
         assert self.ask("PUT", "", {"conflicts": "latest"}).status == 201
         self.set(versioning="on")
 
@@ -50,6 +51,13 @@ class Box:
             assert self.ask("DELETE" if body is None else "PUT", path, body or b"").status < 300
         self.s3.cluster.pass_time(0.01)
 
+    def now(self):
+        """Return a moment at which nothing is written."""
+        self.s3.cluster.pass_time(0.01)
+        moment = timestamp(self.s3.cluster.wall_ms())
+        self.s3.cluster.pass_time(0.01)
+        return moment
+
     def versions(self, key):
         return self.json("GET", f"/versions/{quote(key)}")["versions"]
 
@@ -67,7 +75,7 @@ class Box:
 
 
 def test_a_deleted_folder_is_listed_and_comes_back_part_by_part(monkeypatch):
-    monkeypatch.setattr(restore_api, "CHANGED_MAX", 2)
+    monkeypatch.setattr(restore_work, "CHANGED_MAX", 2)
     monkeypatch.setattr(restoring, "PAGE", 2)
     box, large = Box(3), bytes(range(256)) * 1000
     box.write(a__1=b"old", a__2=large, a__b__3=b"", ab=b"other", kept__x=b"x", kept__y=b"y")
@@ -159,7 +167,7 @@ def test_a_restored_file_is_encrypted_if_it_was_or_if_the_bucket_is(was_encrypte
         assert (got.body == body, got.headers["x-amz-server-side-encryption"]) == (True, "AES256")
 
 
-def test_a_file_under_a_customer_key_is_left_out_and_the_others_come_back():
+def test_a_file_under_a_customer_key_comes_back_without_the_key():
     box, key = Box(), b"k" * 32
     sent = {"algorithm": b"AES256", "key": key, "key_md5": hashlib.md5(key).digest()}
     headers = {
@@ -168,11 +176,14 @@ def test_a_file_under_a_customer_key_is_left_out_and_the_others_come_back():
         ).decode()
         for name, value in sent.items()
     }
-    box.s3.put("secret", b"s" * 100_000, **headers)
-    box.write(plain=b"p")
-    box.write(plain=None, secret=None)
-    assert box.restore(prefix="") == {"plain": "restored", "secret": "failed"}
-    assert box.files() == {"plain": b"p"}
+    bodies = {"large": b"s" * 100_000, "small": b"s"}
+    for name, body in bodies.items():
+        box.s3.put(name, body, **headers)
+    box.write(large=None, small=None)
+    box.set(encryption=True)
+    assert box.restore(prefix="") == dict.fromkeys(bodies, "restored")
+    assert {name: box.s3.get(name, **headers).body for name in bodies} == bodies
+    assert box.s3.get("small").status == 400
 
 
 def test_a_restored_file_gets_the_lock_that_the_bucket_gives_new_files():
@@ -203,7 +214,7 @@ def test_a_restore_needs_the_rights_to_read_and_to_write_and_settings_need_an_ow
         keys[name] = f"{key['id']}.{key['secret']}"
         for right, prefix in rights:
             box.json("PUT", f"/keys/{key['id']}", {"right": right, "prefix": prefix})
-    box.credential = keys["all"]
+    box.credential, empty = keys["all"], box.now()
     box.write(a__f=b"1", b=b"1")
     box.write(a__f=None, b=None)
     old, denied = box.versions("b")[1]["id"], (403, "access_denied")
@@ -217,7 +228,7 @@ def test_a_restore_needs_the_rights_to_read_and_to_write_and_settings_need_an_ow
     assert box.restore(prefix="a/") == {"a/f": "restored"}
     box.credential = keys["reader"]
     assert box.restore(prefix="") == {"a/f": "unchanged", "b": "failed"}
-    assert box.restore(prefix="", as_of="2000-01-01T00:00Z", delete_newer=True)["a/f"] == "failed"
+    assert box.restore(prefix="", as_of=empty, delete_newer=True)["a/f"] == "failed"
     assert box.files() == {"a/f": b"1"}
 
 

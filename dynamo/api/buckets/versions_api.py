@@ -17,9 +17,10 @@ from dynamo.api.server.errors import Answer, json_answer
 from dynamo.api.server.request import Request
 from dynamo.api.server.site import ApiRoutes
 from dynamo.coordinator.coordinator import STRICT, Coordinator
-from dynamo.coordinator.versioning.restoring import PAGE, written_ms
+from dynamo.coordinator.versioning.restoring import PAGE
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.file_versions import FileVersion, is_id, versioning_of
+from dynamo.core.versions.history import written_ms
 from dynamo.core.versions.names import check_bucket, check_key, decode_path
 from dynamo.errors import BadRequest, NoSuchFile
 

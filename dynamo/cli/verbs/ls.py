@@ -55,8 +55,8 @@ def _print_page(session: Session, answer: Any, folder: StoredPath) -> None:
             if entry is None
             else "  cannot be read now"
             if entry.get("unreadable")
-            else f"{size(entry['size']):>8}  {moment(entry['modified'], now):16}"
+            else f"{size(entry['size']):>8}  {moment(entry['modified'], now, with_seconds=True):19}"
         )
         versions = entry and entry.get("versions")
         note = f"  ({plural(versions, 'version')})" if versions and versions > 1 else ""
-        click.echo(f"{about:26}  {printable(key[start:])}{note}")
+        click.echo(f"{about:29}  {printable(key[start:])}{note}")

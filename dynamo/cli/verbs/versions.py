@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -38,7 +40,9 @@ def command(session: Session, file: str) -> None:
     if place.is_folder:
         _print_deleted(place, pages, now)
     else:
-        rows = [_row(version, now) for page in pages for version in page["versions"]]
+        versions = [version for page in pages for version in page["versions"]]
+        seconds = Counter(version["modified"][:19] for version in versions)
+        rows = [_row(each, now, seconds[each["modified"][:19]] > 1) for each in versions]
         print_table(("VERSION", "WRITTEN", "SIZE", "STATE"), rows, right="SIZE")
     if pages[0]["versioning"] != "on":
         click.echo(
@@ -63,13 +67,17 @@ def _not_found(client: NodeClient, answer: NodeAnswer) -> Failure:
     if b'"no_such_file"' not in answer.body:
         return client.failure(answer)
     advice = "For what was deleted in a folder, end its name with a slash."
-    return Failure(f"There is no such file, and no old version of it. {advice}", NOT_THERE)
+    return Failure(f"There is no such file, and no old version is kept. {advice}", NOT_THERE)
 
 
-def _row(version: Mapping[str, Any], now: float) -> tuple[str, ...]:
+def _row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[str, ...]:
+    """Return the row of a version. Its time is so exact that `restore --as-of` finds this one."""
+    written = moment(version["modified"], now, with_seconds=True)
+    if shares_second:
+        written = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", written)
     state = "deleted" if version["deleted"] else "current" if version["latest"] else "old"
     shown = MISSING if version["size"] is None else size(version["size"])
-    return version["id"], moment(version["modified"], now, with_seconds=True), shown, state
+    return version["id"], written, shown, state
 
 
 def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:

@@ -63,7 +63,8 @@ def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
             return "is away", ""
         why = replica.get("error")
         return ("does not say", why) if why else ("has nothing yet", "")
-    about = f"{size(versions[0]['size'])}  {moment(versions[0]['modified'], now)}"
+    written = moment(versions[0]["modified"], now, with_seconds=True)
+    about = f"{size(versions[0]['size'])}  {written}"
     if len(versions) > 1:
         return f"has {plural(len(versions), 'version')}", about
     return "has it" if versions[0]["modified"] >= newest else "has an older one", about

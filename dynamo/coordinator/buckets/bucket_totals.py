@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.asking.poll import Poll
 from dynamo.coordinator.requests import Defaults
 from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.file_versions import versioning_of
 from dynamo.interfaces import ClusterView
 from dynamo.wire.peer_messages import BucketSizes, BucketSizesReply
 
@@ -32,11 +33,19 @@ class BucketTotal:
     """The files of a bucket."""
 
     objects: int
-    """The number of files. In a bucket with versioning, each version counts."""
+    """The number of files that exist."""
     bytes: int
     """The size of the bucket's contents, each of them counted once."""
     exact: bool
     """False if copies were missing or on their way when this was counted."""
+
+
+@attrs.frozen
+class VersionedTotal(BucketTotal):
+    """The files of a bucket with versioning. Its `bytes` include the old versions."""
+
+    versions: int
+    """The number of all versions and delete markers."""
 
 
 @attrs.define(eq=False)
@@ -48,6 +57,8 @@ class BucketTotals:
     defaults: Defaults
     _sizes: dict[str, dict[bytes, tuple[int, int]]] = attrs.field(factory=dict)
     """The last answer of each member by its name: files and bytes by bucket id."""
+    _hidden: dict[str, dict[bytes, tuple[int, bool]]] = attrs.field(factory=dict)
+    """The same for `BucketSizesReply.hidden`."""
     _are_complete: bool = False
     """True if no member that has answered knows of missed writes."""
     _fresh_until: float = 0.0
@@ -70,10 +81,29 @@ class BucketTotals:
             found = [each.get(bucket.bucket_id, (0, 0)) for each in sizes.values()]
             files, size = sum(f for f, _ in found), sum(s for _, s in found)
             seen = max(copies * share, 1.0)
-            totals[bucket.name] = BucketTotal(
+            total = BucketTotal(
                 round(files / seen), round(size / seen), is_settled and files % copies == 0
             )
+            if versioning_of(bucket.properties):
+                share_shown, is_counted = self._find_shown(bucket.bucket_id)
+                shown, is_exact = round(files * share_shown / seen), total.exact and is_counted
+                total = VersionedTotal(shown, total.bytes, is_exact, total.objects)
+            totals[bucket.name] = total
         return totals
+
+    def _find_shown(self, bucket_id: bytes) -> tuple[float, bool]:
+        """Return the share of a bucket's versions that are files, and True if it is exact.
+
+        A member of release 0.3 does not count them, so the others stand for it.
+        """
+        versions = hidden = 0
+        is_exact = True
+        for name, sizes in self._sizes.items():
+            owned, counted = sizes.get(bucket_id, (0, 0))[0], self._hidden[name].get(bucket_id)
+            if counted is not None:
+                versions, hidden = versions + owned, hidden + min(counted[0], owned)
+            is_exact &= not owned or (counted is not None and counted[1])
+        return 1 - hidden / max(versions, 1), is_exact
 
     async def excess(self, bucket: Bucket, more: int) -> int:
         """Return by how many bytes a bucket would exceed its limit with `more` bytes.
@@ -97,5 +127,6 @@ class BucketTotals:
         # A write into a bucket with a limit asks for one bucket. There may be thousands of others.
         answers = {n: a for n, a in poll.answers.items() if isinstance(a, BucketSizesReply)}
         self._sizes = {n: {row[0]: row[1:] for row in a.sizes} for n, a in answers.items()}
+        self._hidden = {n: {row[0]: row[1:] for row in a.hidden} for n, a in answers.items()}
         self._are_complete = all(answer.complete for answer in answers.values())
         self._fresh_until = self.clock.seconds() + FRESH_S

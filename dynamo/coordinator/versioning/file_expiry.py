@@ -46,6 +46,7 @@ from dynamo.core.versions.file_versions import (
     make_id,
     versioning_of,
 )
+from dynamo.core.versions.history import with_history
 from dynamo.core.versions.proposals import place_behind
 from dynamo.core.versions.record import EMPTY
 from dynamo.errors import NoSuchBucket, NotReady
@@ -134,7 +135,7 @@ class FileExpiry:
         # The marker must not hide what a conditional write puts directly behind the version.
         is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
         marker_id = id_behind(file) if is_between else make_id(stamp, SALT_MAX)
-        draft = make_delete_marker(marker_id.encode())
+        draft = with_history(make_delete_marker(marker_id.encode()), file)
         if versioning_of(bucket.properties) != "Suspended":
             place = self._place_of(bucket, file, marker_id)
         else:

@@ -24,6 +24,7 @@ from dynamo.core.versions.file_versions import (
     id_behind,
     record_key,
 )
+from dynamo.core.versions.history import with_history
 from dynamo.core.versions.record import DECIDED, EMPTY, Position, Record, Version
 
 ACTOR = "if/version"
@@ -119,6 +120,8 @@ def propose_version(
     `known` is the file's own record. `newest` is its newest version if the bucket has versioning.
     """
     ballot = blank.ballot
+    if versioning:
+        draft = with_history(draft, newest)
     if versioning == "Enabled":
         made = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
         return msgspec.structs.replace(blank, record=made, version_id=id_behind(newest, ballot))

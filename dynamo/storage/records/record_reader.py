@@ -23,10 +23,11 @@ from dynamo.core.versions.record import EMPTY, Record
 from dynamo.errors import Corrupt
 from dynamo.storage.disk.engine import Engine
 from dynamo.storage.disk.preloader import NOTED_S, Preloader
-from dynamo.storage.records import accounting, bodies, record_rows, row_keys
+from dynamo.storage.records import accounting, bodies, record_rows, row_keys, version_counts
 from dynamo.storage.records.accounting import BucketSize
 from dynamo.storage.records.hints import HintStore
 from dynamo.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
+from dynamo.storage.records.restored_bytes import repeated_bytes
 from dynamo.wire.row_codec import RECORD_ROWS
 
 CORRUPT_ROW = b"\x00"
@@ -299,6 +300,24 @@ class RecordReader:
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
         """Return what this node owns of each bucket, by bucket id."""
         return accounting.bucket_sizes(self.engine.view())
+
+    def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:
+        """Return `BucketSizesReply.sizes`, in which the bytes of a restored version count once."""
+        view = self.engine.view()
+        repeated = {each: repeated_bytes(view, each) for each in version_counts.list_counted(view)}
+        return tuple(
+            (bucket_id, files, max(size - repeated.get(bucket_id, 0), 0))
+            for bucket_id, (files, _, size) in self.bucket_sizes().items()
+        )
+
+    def list_hidden(self) -> tuple[tuple[bytes, int, bool], ...]:
+        """Return `BucketSizesReply.hidden`."""
+        view = self.engine.view()
+        return tuple(
+            (bucket_id, max(count.hidden, count.passed_hidden), count.passed is None)
+            for bucket_id in version_counts.list_counted(view)
+            if (count := version_counts.read_count(view, bucket_id)) is not None
+        )
 
     # Loads in another thread. Background work, which reads what is seldom used, always does this.
 

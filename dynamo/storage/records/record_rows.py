@@ -23,10 +23,19 @@ from __future__ import annotations
 
 import msgspec
 
+from dynamo.core.versions.file_versions import version_id_of
 from dynamo.core.versions.record import EMPTY, Record
 from dynamo.errors import Corrupt
 from dynamo.storage.disk.engine import Transaction, View
-from dynamo.storage.records import accounting, bodies, key_index, row_keys, tombstone_index
+from dynamo.storage.records import (
+    accounting,
+    bodies,
+    key_index,
+    restored_bytes,
+    row_keys,
+    tombstone_index,
+    version_counts,
+)
 from dynamo.storage.records.accounting import CommitEffects
 from dynamo.storage.records.chunk_references import update_references
 from dynamo.wire.row_codec import (
@@ -107,6 +116,12 @@ def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
         return StoredRecord(RECORD_ROWS[table].decode(row, data))
     except Corrupt:
         return StoredRecord(EMPTY, data, is_unmarked=True)
+
+
+def decode_owned(row: bytes, data: bytes) -> Record:
+    """Return the owned record in a row. That of a corrupt one is empty."""
+    kept = decode(RECORDS, row, data)
+    return EMPTY if kept.is_corrupt else kept.record
 
 
 def look_whole(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
@@ -254,3 +269,15 @@ def _index(
         accounting.request_recount(txn)
     else:
         accounting.count_change(effects, bucket_id, key, old, new)
+    _count_version(txn, bucket_id, key, old or EMPTY, new)
+
+
+def _count_version(
+    txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
+) -> None:
+    """Update the counts that only buckets with versioning have."""
+    count, (name, is_companion, _) = version_counts.read_count(txn, bucket_id), key.partition(b"\0")
+    if (count is not None or is_companion) and name and (version_id := version_id_of(key.decode())):
+        file = version_counts.FileReader(txn, decode_owned, bucket_id, name)
+        version_counts.note_change(txn, count, file, version_id, old, new)
+        restored_bytes.note_change(txn, file, version_id, old, new)
