@@ -66,6 +66,8 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
             await prober.find_encryption(key)
     except DeliveryFailed as error:
         limits.append(f"Files may be refused. {error}")
+    if not prober.can_abort:
+        limits.append("Unfinished uploads stay there, unless the key gets s3:AbortMultipartUpload.")
     return limits
 
 

@@ -2,7 +2,7 @@
 
 Some stores answer 200, but store `/a` or `a//b` under another name, where it would replace the copy
 of another file. Some ignore the wish to encrypt. A probe begins an upload in parts, whose answer
-shows both, and aborts it. So it leaves nothing behind.
+shows both, and aborts it. So it leaves no file behind.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import NamedTuple
 
@@ -51,6 +51,9 @@ class StoreProber:
     """Probes one bucket, and remembers what its store can do."""
 
     target: RemoteBucket
+    can_abort: bool = True
+    """False if a probe has left its upload behind."""
+
     _kept: set[re.Pattern[str]] = attrs.field(factory=set)
     """The oddities that the store has kept."""
 
@@ -155,5 +158,7 @@ class StoreProber:
         try:
             yield probe
         finally:
-            with suppress(DeliveryFailed):
+            try:
                 await self.target.abort_upload(key, probe.id)
+            except DeliveryFailed:
+                self.can_abort = False

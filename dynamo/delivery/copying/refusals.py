@@ -119,9 +119,10 @@ def _name_right(asked: StoreRequest) -> str:
     if asked.key:
         action = verb + "Object" + "Version" * ("versionId" in query)
         return f"The key needs the right s3:{action}{'Tagging' * ('tagging' in query)} there."
-    if "versioning" in query or method != "GET":
-        action = f"{verb}BucketVersioning" if "versioning" in query else "CreateBucket"
-        return f"The key needs the right s3:{action} there."
+    if "versioning" in query:
+        return f"The key needs the right s3:{verb}BucketVersioning there."
+    if method == "PUT":
+        return "The bucket is missing there. Make it, or give the key the right s3:CreateBucket."
     prefix = query.get("prefix", "")
     text = f"The key needs the right s3:ListBucket{'Versions' * ('versions' in query)} for "
     if prefix:

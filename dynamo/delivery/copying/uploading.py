@@ -189,7 +189,8 @@ class Uploader:
 
         `query` names a version. "lacking" means that the store or the access key forbids them.
         """
-        there = await self.read_tags(key, query)
+        answer = await self._ask_for_tags(key, query)
+        there = _tags_in(answer)
         if (there or {}) == tags:
             return "equal"
         if there is None:
@@ -200,20 +201,17 @@ class Uploader:
             # B2 shows that a file has no tags, but takes none.
             is_possible = bool(there) or await self.prober.can_tag(key, tags)
         if not is_possible:
-            self.habits.omissions.add("tags")
+            self.habits.omissions.add(
+                "tags" + " (or the key may not read them)" * (answer.status == 403)
+            )
         return "different" if is_possible else "lacking"
 
     async def read_tags(self, key: str, query: Mapping[str, str]) -> dict[str, str] | None:
         """Return the tags of a copy, or None if the store tells none. `query` names a version."""
-        query = {**query, "tagging": ""}
-        answer = await self.target.ask("GET", key, query, accept=(*_NO_TAGS, 404))
-        if answer.status == 404:  # Some stores say so of a file without tags.
-            return {}
-        # A store that does not know the parameter answers with the file.
-        if answer.status != 200 or b"<Tag" not in answer.body[:200]:
-            return None
-        listed = xml_in(answer).iter("Tag")
-        return {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in listed}
+        return _tags_in(await self._ask_for_tags(key, query))
+
+    async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetAnswer:
+        return await self.target.ask("GET", key, {**query, "tagging": ""}, accept=(*_NO_TAGS, 404))
 
     async def write_tags(self, key: str, query: Mapping[str, str], tags: Mapping[str, str]) -> bool:
         """Replace the tags of a copy whose tags could be read. `query` names a version.
@@ -244,6 +242,17 @@ async def _find_spans(originals: Originals, original: Original) -> Spans:
         return list(pairwise([0, *ends])) or _cut_evenly(version.size)
     is_whole = version.size <= HELD_BYTES_MAX or _MD5.fullmatch(version.etag)
     return [] if is_whole else _cut_evenly(version.size)
+
+
+def _tags_in(answer: TargetAnswer) -> dict[str, str] | None:
+    if answer.status == 404:  # Some stores say so of a file without tags.
+        return {}
+    # A store that does not know the parameter answers with the file.
+    if answer.status != 200 or b"<Tag" not in answer.body[:200]:
+        return None
+    return {
+        tag.findtext("Key", ""): tag.findtext("Value", "") for tag in xml_in(answer).iter("Tag")
+    }
 
 
 def _cut_evenly(size: int) -> Spans:
