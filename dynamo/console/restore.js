@@ -41,6 +41,9 @@ async function restoreParts(bucket, wanted, told) {
 /** Return a moment as a field for a local time wants it. */
 const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toISOString().slice(0, 19);
 
+/** Return the refusal of a node with its times as the lists show them. */
+const inLocalTime = text => text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, iso => time(iso));
+
 /** Return the request for the fields of the dialog, or null while the time is not complete. */
 function requestOf(prefix, {how, moment, exact}) {
   if (how !== "moment") return {prefix};
@@ -57,7 +60,7 @@ export function askToRestore(bucket, prefix, done, how = "deleted") {
     let looks = 0;
     const goesOn = () => state.asked === asked && (looks += 1) < LOOKS_MAX;
     if (state.asked !== asked) return;
-    const found = await restoreParts(bucket, {...wanted, dry_run: true}, goesOn).then(sum => ({plan: sum}), error => ({error: error.message}));
+    const found = await restoreParts(bucket, {...wanted, dry_run: true}, goesOn).then(sum => ({plan: sum}), error => ({error: inLocalTime(error.message)}));
     if (state.asked === asked) Object.assign(state, found);
     dialog.draw();
   };

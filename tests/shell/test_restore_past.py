@@ -187,6 +187,17 @@ def test_a_restore_says_what_it_could_not_bring_back():
     assert tell(box, as_of=then)["f"].startswith("unchanged")
 
 
+def test_a_damaged_version_does_not_take_the_place_of_a_sound_one():
+    box = Box()
+    box.write(f=Random(1).randbytes(2 * MIB))
+    then = box.now()
+    box.write(f=b"sound")
+    node = box.s3.cluster.nodes["n1"]
+    node.rot(min(node.chunks.stored))
+    assert tell(box, as_of=then) == {"f": "no_such_version"}
+    assert box.files() == {"f": b"sound"}
+
+
 @pytest.mark.parametrize("size", [60_000, 600_000])
 def test_a_restored_file_takes_the_room_that_it_had(size):
     box, body = Box(3), Random(1).randbytes(size)

@@ -171,7 +171,7 @@ def _read_past(text: str, now: float) -> tuple[int, int]:
         raise _bad(f"as_of {text[:60]!r} {error}.") from None
     if first_ms > now * 1000 + AHEAD_MS:
         present = timestamp(int(now * 1000))
-        raise _bad(f"{text[:60]} is in the future: the cluster's time is {present}.")
+        raise _bad(f"The moment {text[:60]} is in the future. The cluster's time is {present}.")
     return max(first_ms, 0), max(last_ms, 0)
 
 

@@ -18,8 +18,14 @@ from dynamo.api.server.access import RequestAccess, stored_rights
 from dynamo.api.server.errors import NoSuchVersion
 from dynamo.api.server.request import Request
 from dynamo.coordinator.coordinator import STRICT, Coordinator
+from dynamo.coordinator.requests import ReadResult
 from dynamo.coordinator.secrets.encryption import KEY_META, key_kind, require_allowed
-from dynamo.coordinator.versioning.restoring import is_encrypted_anew, pasts_of_files, upload_again
+from dynamo.coordinator.versioning.restoring import (
+    check_content,
+    is_encrypted_anew,
+    pasts_of_files,
+    upload_again,
+)
 from dynamo.core.access.bucket_rules import ACL
 from dynamo.core.retention.lifecycle import expiry_of
 from dynamo.core.retention.past import FilePast, Finding, Keeping
@@ -30,7 +36,7 @@ from dynamo.core.versions.history import written_ms
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
-from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NotReady
+from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NotReady, StorageFault
 
 LOOKED_MAX = 1000
 CHANGED_MAX = 200
@@ -228,12 +234,25 @@ class RestoreWork:
         notes = self._choose_notes(found.bucket, told, version)
         require_versioning(found.bucket)
         if not self.is_dry_run:
+            await self._check_content(told, found, version)
             upload = upload_again(self.coordinator, found, version, notes)
             left, guard = self.request.has_client_left, access.guard_of(name, key)
             written = await self.coordinator.put(
                 name, key, upload, options=STRICT, condition=guard, left=left
             )
             told.id = written.version_id
+
+    async def _check_content(self, told: RestoredFile, found: ReadResult, old: Version) -> None:
+        """Keep a damaged version from taking the place of a file that can be read."""
+        try:
+            if old.chunks and not await check_content(self.coordinator, found, old):
+                why = "Only the beginning of this large file was checked for damage."
+                told.remarks.append(Remark("unchecked", why))
+        except StorageFault:
+            raise NoSuchVersion(
+                "No node that is up has all of this version intact, so the file stays as it is. "
+                "`dynamo status` names nodes that are away, and damaged files."
+            ) from None
 
     def _choose_notes(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
         """Return the notes of the new version, if the client may restore. Add the remarks."""
@@ -273,5 +292,6 @@ def require_versioning(bucket: Bucket) -> None:
             "the bucket's settings, or with `dynamo bucket set BUCKET --versioning on`."
             if state
             else "This bucket has no versioning. What was replaced or deleted is not kept in it, "
-            "so only a backup or a mirror can have it.",
+            "so only a backup or a mirror can have it. For later changes, use "
+            "`dynamo bucket set BUCKET --versioning on`.",
         )

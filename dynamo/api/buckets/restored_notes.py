@@ -22,7 +22,14 @@ from dynamo.core.versions.documents import text_of
 from dynamo.core.versions.record import Version
 
 RemarkCode = Literal[
-    "maybe_older", "same_second", "changed_since", "no_lock", "no_acl", "no_parts", "expires"
+    "maybe_older",
+    "same_second",
+    "changed_since",
+    "no_lock",
+    "no_acl",
+    "no_parts",
+    "expires",
+    "unchecked",
 ]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -22,6 +23,7 @@ NAMED_MAX = 20
 """Files that are named with the same remark, or as not kept."""
 
 _DOES = {"restored": "restore", "deleted": "delete "}
+_RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:00)")
 _GAPS = ("not_kept", "maybe_not_kept")
 
 
@@ -73,18 +75,24 @@ def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Itera
     """Yield the answer for each part."""
     client, path = session.client(), f"/v1/buckets/{quoted(place.bucket)}/restore"
     while True:
-        answer = client.ask("POST", path, body=body, accept=(404,))
+        answer = client.ask("POST", path, body=body, accept=(400, 404))
         if b'"no_such_file"' in answer.body and answer.status == 404:
             advice = "To restore a folder, end its name with a slash."
             raise Failure(f"There is no {place}, and no old version is kept. {advice}", NOT_THERE)
-        if answer.status == 404:
-            raise client.failure(answer)
+        if answer.status >= 400:
+            raise _in_local_time(client.failure(answer), session.timing.wall())
         session.print_or_say(answer, "")
         told = answer.json()
         yield told
         if told["next"] is None:
             return
         body = {**body, "start_after": told["next"]}
+
+
+def _in_local_time(failure: Failure, now: float) -> Failure:
+    """Return the refusal of a node with its times as the user writes them."""
+    text = _RFC_3339.sub(lambda time: moment(time[0], now, with_seconds=True), failure.message)
+    return Failure(text, failure.exit_code, failure.code, document=failure.document)
 
 
 @attrs.define

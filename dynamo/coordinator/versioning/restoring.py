@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
 
 from msgspec.structs import replace
 
@@ -18,6 +19,9 @@ from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
 
 PAGE = 1000
+
+CHECK_S = 5.0
+"""Seconds for which the content of a version is read before it is restored."""
 
 
 async def pasts_of_files(
@@ -41,6 +45,23 @@ async def pasts_of_files(
             after = (after[0], "")  # The older versions of this file do not matter.
     if past is not None:
         yield past
+
+
+async def check_content(coordinator: Coordinator, found: ReadResult, version: Version) -> bool:
+    """Read the chunks of a version, which a restore only names. Return False if time ran out.
+
+    Raises `StorageFault` if no node has one of them intact.
+    """
+    clock = coordinator.writer.clock
+    until = clock.seconds() + CHECK_S
+    await coordinator.contents.parts(found, version)
+    pieces = coordinator.stream(found, replace(version, meta={}), 0, version.size)
+    assert isinstance(pieces, AsyncGenerator)
+    async with aclosing(pieces):
+        async for _ in pieces:
+            if clock.seconds() > until:
+                return False
+    return True
 
 
 def is_encrypted_anew(bucket: Bucket, version: Version) -> bool:
