@@ -15,7 +15,7 @@ from dynamo.api.browser_guard import require_json
 from dynamo.api.parameters import NO_PARAMETERS, read_query
 from dynamo.api.server.request import Request
 from dynamo.api.write_headers import read_small, refuse_unheeded
-from dynamo.core.input.text import decode_text, parse_json
+from dynamo.core.input.text import decode_text, has_variable, parse_json
 from dynamo.core.input.values import Misread, describe_type, join_path, list_choices, read_values
 from dynamo.errors import BadRequest
 
@@ -79,7 +79,7 @@ def _parse_object(data: bytes) -> dict[str, Any]:
         # Python's own parser finds the line of a mistake, but it takes more than JSON.
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError):
-        raise ValueError("has a number or a character that JSON lacks; correct it") from None
+        raise ValueError("has NaN, Infinity or half of a character; give another value") from None
 
 
 def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
@@ -96,6 +96,8 @@ def _find_mistake(sent: object, annotation: Any, path: str = "") -> str:
                     break
                 if mistake := _find_in_fields(each, item.cls, f"{path}[{index}]"):
                     return mistake
+    if isinstance(sent, str) and has_variable(sent):
+        return f"{path}: {_shown(sent)} has a variable that nothing has replaced; write its value."
     return f"{path or 'The body'} cannot be {_shown(sent)}. Give {_describe(kind)}."
 
 

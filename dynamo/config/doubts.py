@@ -8,6 +8,7 @@ value is meant as it stands.
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any
@@ -94,6 +95,8 @@ def _doubt_text(key: str, text: str, more: tuple[tuple[str, str], ...]) -> str:
     if key not in ("node.zone", "cluster.name"):
         rules += _OF_OPTIONAL
     told = "the value" if is_secret(key) else shown(text)
+    if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
+        return f"{told} has a letter and its accent apart, unlike the same word when typed; type it"
     if has_variable(text):
         return f"{told} {NOT_REPLACED}"
     return next((f"{told} {advice}" for rule, advice in rules if re.search(rule, text)), "")

@@ -1,17 +1,17 @@
 // The fields for the copies of a bucket's files, and for what happens if two clients write at once.
 import {html} from "./vendor/lit-html.js";
+import {wholeField} from "./number_fields.js";
 
 /** Return the fields for a bucket's properties. An empty number means the cluster's default. */
 export function propertyFields({n, r, w, conflicts, quorum}) {
-  const number = (name, label, value) => html`<label>${label}
-    <input name=${name} type="number" min="1" max="1024" placeholder="as in the cluster's settings" .value=${value ?? ""}></label>`;
   const quorumSize = (name, label, value) => html`<label>${label}, or “quorum” for more than half
-    <input name=${name} pattern="quorum|[1-9][0-9]{0,3}" placeholder="as in the cluster's settings" .value=${value ?? ""}></label>`;
+    <input name=${name} pattern="quorum|[1-9][0-9]{0,3}" title="Write a whole number above 0, or quorum."
+      placeholder="as in the cluster's settings" .value=${value ?? ""}></label>`;
   const choice = (name, label, value, options) => html`<label>${label}
     <select name=${name}>${options.map(([key, text]) => html`
       <option value=${key} ?selected=${key === (value ?? "")}>${text}</option>`)}</select></label>`;
   return html`
-    ${number("n", "Copies of each file", n)}
+    <label>Copies of each file ${wholeField("n", n, "as in the cluster's settings")}</label>
     ${quorumSize("w", "Copies on disk before a write succeeds", w)}
     ${quorumSize("r", "Copies that must answer a read", r)}
     ${choice("conflicts", "If two clients write a file at once", conflicts, [

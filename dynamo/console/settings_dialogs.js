@@ -8,6 +8,7 @@ import {now} from "./cluster_state.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {days, files, size} from "./format.js";
+import {guessBytes, sizeText, wholeField, wholeOf} from "./number_fields.js";
 
 const GB = 1e9;
 const DAY_MS = 86400000;
@@ -54,19 +55,19 @@ export function versioning(bucket, changed) {
     form: fields => html`
       ${choice("state", "on", "on", "Keep old versions", "What is replaced or deleted can be restored. Old versions take room.")}
       ${state === "off" || locks ? nothing : choice("state", "paused", "on", "Pause", "What is written from now on is gone for good when it is replaced or deleted.")}
-      <label>Remove an old version after so many days <input name="days" type="number" min="1" max="365000" placeholder="never" value=${first.days}></label>
+      <label>Remove an old version after so many days ${wholeField("days", first.days, "never")}</label>
       <label ?hidden=${!fields.days}>But always keep so many old versions of each file
-        <input name="kept" type="number" min="1" max="100" placeholder="none" value=${first.kept}></label>`,
+        ${wholeField("kept", first.kept, "none")}</label>`,
     effect: fields => [
       state === "off" ? "Each file becomes its own first version. What was deleted before does not come back." : "The files stay as they are.",
       fields.state === "paused" ? "The next change of a file also replaces the version that it had before versioning was on." : "",
-      state !== "off" && fields.days ? `Versions that were replaced or deleted more than ${days(Number(fields.days))} ago are removed for good within hours.` : "",
+      state !== "off" && wholeOf(fields.days) ? `Versions that were replaced or deleted more than ${days(wholeOf(fields.days))} ago are removed for good within hours.` : "",
       conflicts === "latest" ? "" : "If a file has two versions now because two clients wrote it at once, only the newest stays.",
       state === "off" ? "Later you can pause versioning, but not undo it." : "",
     ].join(" "),
     save: async fields => {
       if (fields.state === "on" && conflicts !== "latest") await putProperties(bucket, {conflicts: "latest"});
-      const rule = fields.days ? {days: Number(fields.days), kept: Number(fields.kept) || null} : null;
+      const rule = fields.days ? {days: wholeOf(fields.days), kept: wholeOf(fields.kept)} : null;
       await putSettings(bucket, {versioning: fields.state, old_versions: rule});
     },
   });
@@ -81,7 +82,8 @@ export function addExpiry(bucket, changed) {
     if (prefix === seen.prefix) seen.page = page;
     dialog.draw();
   };
-  const effect = ({prefix = "", days: age}) => {
+  const effect = ({prefix = "", days: typed}) => {
+    const age = wholeOf(typed);
     if (prefix !== seen.prefix) {
       Object.assign(seen, {prefix, page: null});
       setTimeout(look, PAUSE_MS, prefix);
@@ -98,9 +100,9 @@ export function addExpiry(bucket, changed) {
     button: "Add the rule",
     isDangerous: bucket.versioning !== "on",
     form: () => html`<label>Files that begin with <input name="prefix" autofocus autocomplete="off" placeholder="all files"></label>
-      <label>Delete them so many days after they were written <input name="days" type="number" min="1" max="365000" required></label>`,
+      <label>Delete them so many days after they were written ${wholeField("days", "", "", true)}</label>`,
     effect,
-    save: fields => editRules(bucket, "expiry", rules => [...rules, {prefix: fields.prefix, days: Number(fields.days)}]),
+    save: fields => editRules(bucket, "expiry", rules => [...rules, {prefix: fields.prefix, days: wholeOf(fields.days)}]),
   });
 }
 
@@ -116,16 +118,21 @@ export function removeRule(bucket, name, rule, changed) {
 }
 
 export function quota(bucket, changed) {
-  const first = {most: bucket.max_bytes === null ? "" : String(bucket.max_bytes / GB)};
+  const first = {most: bucket.max_bytes === null ? "" : `${bucket.max_bytes / GB} GB`};
+  const effect = ({most}) => {
+    if (!sizeText(most)) return "They stay, and the bucket takes more as long as the disks have room.";
+    const bytes = guessBytes(sizeText(most));
+    if (bucket.bytes > bytes) return `None is deleted. They take ${size(bucket.bytes)}, which is more, so the bucket refuses new files at once.`;
+    const limit = Number.isNaN(bytes) ? "this size" : size(bytes);
+    return `None is deleted. At ${limit} the bucket refuses new files.${bucket.versioning === "off" ? "" : " Old versions count too."}`;
+  };
   ask(changed, {
     title: "Size limit",
     first,
-    form: () => html`<label>Largest size of all files together, in GB
-      <input name="most" type="number" min="0" max="1000000000" step="any" placeholder="no limit" autofocus value=${first.most}></label>`,
-    effect: ({most}) => (!most ? "They stay, and the bucket takes more as long as the disks have room."
-      : bucket.bytes > most * GB ? `None is deleted. They take ${size(bucket.bytes)}, which is more, so the bucket refuses new files at once.`
-        : `None is deleted. At ${size(most * GB)} the bucket refuses new files.${bucket.versioning === "off" ? "" : " Old versions count too."}`),
-    save: ({most}) => putProperties(bucket, {max_bytes: most ? Math.round(most * GB) : null}),
+    form: () => html`<label>Largest size of all files together, in GB or with a unit such as MB
+      <input name="most" autocomplete="off" placeholder="no limit" autofocus value=${first.most}></label>`,
+    effect,
+    save: ({most}) => putProperties(bucket, {max_bytes: sizeText(most)}),
   });
 }
 

@@ -51,6 +51,7 @@ DOUBTS = [
     ("node:\n  data_dir: $DATA", 5, "has a variable that nothing has replaced"),
     ("limits:\n  connections: 10.000", 5, "10.000 is read as 10"),
     ("limits:\n  request_timeout: 010", 5, "010 is read as 8"),
+    ("node:\n  zone: Ko\u0308ln", 5, "has a letter and its accent apart"),
     ("log:\n  audit: none", 5, "'none' is taken as that word"),
     ("cluster:\n  secret: #hunter2", 5, "YAML reads no value"),
     ("cluster:\n  secret: “hunter2”", 5, "the value has curly quotes"),

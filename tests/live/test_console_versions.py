@@ -156,6 +156,7 @@ async def test_each_setting_says_what_it_does_and_does_it(node, browser):
         ("Expiry", {"prefix": FOLDER[:28], "days": "7"}, "Nobody can bring", "7 days after they"),
         ("Old versions", {"days": "14"}, "its own first version", "removed after 14 days"),
         ("Size limit", {"most": "1.5"}, "None is deleted.", "At most 1.5 GB"),
+        ("Size limit", {"most": "0,5 tb"}, "At 500 GB the bucket", "At most 500 GB"),
         ("Other web sites", {"site": "https://Example.com/a"}, "They stay", "may send GET"),
         ("Encryption", {}, "They stay as they are.", "New files are encrypted"),
         ("Copies", {"n": "2", "w": "quorum"}, "the nodes adjust them", "2 copies of each file"),
@@ -178,7 +179,7 @@ async def test_each_setting_says_what_it_does_and_does_it(node, browser):
     told = (await owner.ask("GET", "/settings")).json() | (await owner.ask("GET", "")).json()
     assert told["expiry"] == [{"prefix": FOLDER[:28], "days": 7}]
     assert (told["versioning"], told["old_versions"]["days"]) == ("on", 14)
-    assert (told["max_bytes"], told["public"], told["encryption"]) == (1.5e9, "read", True)
+    assert (told["max_bytes"], told["public"], told["encryption"]) == (5e11, "read", True)
     assert (told["n"], told["w"], told["r"], told["quorum"]) == (2, "quorum", None, None)
     assert told["cors"][0]["origins"] == ["https://example.com"]
     use(page, "Remove the rule for <img")

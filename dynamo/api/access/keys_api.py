@@ -21,6 +21,7 @@ from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.secrets.access_keys import AccessKeys
 from dynamo.core.access.entries import RIGHTS, Right, RightName
 from dynamo.core.access.signature_v4 import LINK_S_MAX, make_link
+from dynamo.core.input.values import SECONDS
 from dynamo.core.versions.names import (
     check_bucket,
     check_key,
@@ -74,7 +75,7 @@ class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
     """The id of a sibling. None for the file as it is when the link is used."""
 
     method: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["GET", "PUT"]})] = "GET"
-    seconds: Annotated[int, _LINK_SECONDS] = 3600
+    seconds: Annotated[int, _LINK_SECONDS, SECONDS] = 3600
 
 
 class _RightOfKey(msgspec.Struct):

@@ -27,6 +27,7 @@ from dynamo.coordinator.secrets.encryption import DOCUMENT as ENCRYPTION
 from dynamo.core.access import cors
 from dynamo.core.access.bucket_rules import rules_of
 from dynamo.core.access.cors import CorsRule
+from dynamo.core.input.values import DAYS
 from dynamo.core.retention.lifecycle import (
     LIFECYCLE,
     Filter,
@@ -52,7 +53,7 @@ _ACTIONS = {
 }
 """The name that each setting has in bucket policies, behind `Get` or `Put`."""
 
-_Days = Annotated[int, Meta(ge=1, le=2**31 - 1)]
+_Days = Annotated[int, Meta(ge=1, le=2**31 - 1), DAYS]
 
 
 class _OldVersions(msgspec.Struct, forbid_unknown_fields=True):

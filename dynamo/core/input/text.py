@@ -28,6 +28,7 @@ _VARIABLE = re.compile(
 
 _JSON_MISTAKES = (
     (r"[“”„‘’«»]", "has curly quotes; use straight double quotes"),
+    (r"```", "has marks of the page that it was copied from; delete them"),
     (r"'", "has single quotes; use double quotes"),
     (r"//|/\*|#", "has a comment; leave it out"),
     (r",\s*[]}]", "has a comma after the last entry; leave it out"),
@@ -39,6 +40,13 @@ _JSON_MISTAKES = (
     (r"\w", "has a word without double quotes; in a shell, put single quotes around all of it"),
 )
 """Patterns for the place at which a text stops being JSON, each with the mistake and its remedy."""
+
+_NUMBER_MISTAKES = (
+    (r"[0-9] ?\|[A-Za-z%]", 'has a number with a unit; put both in double quotes, like "10GB"'),
+    (r"[0-9],\|[0-9]", "has a comma in a number; write it like 1000 or 1.5"),
+    (r"0\|[0-9]", "has a number that begins with 0; leave the 0 out"),
+)
+"""The same for numbers. The bar is the place."""
 
 
 class BadText(ValueError):
@@ -98,5 +106,8 @@ def _find_mistake(text: str, error: json.JSONDecodeError) -> str:
         return "goes on after its end; send one object"
     if "delimiter" in error.msg and rest.startswith(('"', "{", "[")):
         return "lacks a comma or a colon; add it"
+    around = f"{text[max(error.pos - 20, 0) : error.pos]}|{text[error.pos : error.pos + 20]}"
+    if found := next((why for rule, why in _NUMBER_MISTAKES if re.search(rule, around)), ""):
+        return found
     mistakes = (why for pattern, why in _JSON_MISTAKES if re.match(pattern, rest))
     return next(mistakes, 'has a sign that does not belong there; write it like {"field": "text"}')

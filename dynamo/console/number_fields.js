@@ -1,0 +1,23 @@
+// Fields for numbers. A browser's own field drops the letters and commas that are typed into it, and
+// would make 1 day of "1y", or 15 GB of "1,5".
+import {html} from "./vendor/lit-html.js";
+
+const SIZE = /^([0-9]+(?:[.,][0-9]+)?) ?(?:([kmgtp])(i?)b?|(b))$/i;
+
+/** Return a field that only takes a whole number above 0. */
+export const wholeField = (name, value, placeholder = "", isRequired = false) => html`<input name=${name}
+  inputmode="numeric" pattern=" *0*[1-9][0-9]{0,8} *" title="Write a whole number above 0, without a unit."
+  autocomplete="off" placeholder=${placeholder} ?required=${isRequired} .value=${value ?? ""}>`;
+
+/** Return the number in a `wholeField`, or null if it has none. */
+export const wholeOf = text => (/^ *[0-9]+ *$/.test(text ?? "") && Number(text)) || null;
+
+/** Return a typed size as a node reads it, or null for none. A number alone counts in GB. */
+export const sizeText = text => text.trim().replace(/^[0-9 .,]+$/, "$& GB") || null;
+
+/** Return the bytes of a `sizeText` for a preview, or NaN. Only the node reads all spellings. */
+export function guessBytes(text) {
+  const [, number, letter = "", isBinary] = SIZE.exec(text) ?? [];
+  if (!number || /^[1-9][0-9]{0,2},[0-9]{3}$/.test(number)) return NaN;
+  return Number(number.replace(",", ".")) * (isBinary ? 1024 : 1000) ** (letter ? "kmgtp".indexOf(letter.toLowerCase()) + 1 : 0);
+}
