@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import json
 import os
+import sys
+from contextlib import suppress
 from functools import cache
 from ssl import PROTOCOL_TLS_CLIENT, SSLContext, SSLError, create_default_context
 from typing import NamedTuple
@@ -19,8 +21,9 @@ from urllib.parse import urlsplit
 
 from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.node_list import is_loopback
+from dynamo.core.input.credentials import tidy_key
 from dynamo.core.input.pem import read_certificates
-from dynamo.core.input.text import MARK
+from dynamo.core.input.text import MARK, decode_text
 
 FILE_BYTES_MAX = 1024 * 1024
 REPLACED = ".replaced"
@@ -177,7 +180,17 @@ def check_credential(text: str, source: str) -> str:
             "break. Copy it again.",
             WRONG_USE,
         )
-    return text
+    return tidy_key(text)
+
+
+def read_piped() -> str:
+    """Return the first line of the standard input, which may be a file as Windows saves it."""
+    line = sys.stdin.buffer.readline(FILE_BYTES_MAX)
+    # In UTF-16, the end of a line has a second byte.
+    for data in (line, line + b"\0"):
+        with suppress(ValueError):
+            return decode_text(data).strip()
+    raise Failure("The standard input is not UTF-8. Give the secret alone.", WRONG_USE)
 
 
 def _read_ca(path: str) -> str:

@@ -12,12 +12,17 @@ import click
 
 from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.known_members import KnownCluster, KnownMembers
+from dynamo.core.input.text import has_variable, unquote
 
 DEFAULT_PORT = 8001
 
 
 def node_url(text: str) -> str:
     """Return the URL of a node that the user names as a URL, as HOST:PORT or as HOST."""
+    if has_variable(text := unquote(text)):
+        raise Failure(
+            f"{text!r} has a variable that nothing has replaced. Write its value.", WRONG_USE
+        )
     has_scheme = "://" in text
     try:
         parts = urlsplit(text if has_scheme else f"http://{text}")

@@ -151,7 +151,7 @@ def test_a_login_is_checked_stored_for_this_user_alone_and_used(
     monkeypatch.setenv("DYNAMO_KEY", KEY)
     assert run_command("login", store.url).exit_code == 0
     monkeypatch.delenv("DYNAMO_KEY")
-    piped = run_command("login", store.url, input=f"{TOKEN}\n")
+    piped = run_command("login", store.url, input=f"{TOKEN}\r\n".encode("utf-16"))
     assert (piped.exit_code, "Access key" in piped.stderr) == (0, False)
     assert run_command("login", store.url, input="").exit_code == 2
     assert read_login() == Login(store.url, KEY, TOKEN)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from dynamo.api.json_body import decode_body
 from dynamo.cli import words
 from dynamo.core import phrases
+from dynamo.core.input.credentials import find_mistake, tidy_key
 from dynamo.core.input.keys import split_key
 from dynamo.core.input.quantities import (
     read_days,
@@ -153,7 +154,7 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
         (b'{"n": ${N}}', "has a variable that nothing has replaced"),
         (b'{"n": 1', "ends too early"),
         ('{\n"name": "größe"}'.encode("cp1252"), "is not UTF-8 in line 2"),
-        (b'{"name": "\\ud800"}', "a character that JSON lacks"),
+        (b'{"name": "\\ud800"}', "half of a character"),
         (b"[]", "has no fields"),
     ],
 )
@@ -161,3 +162,28 @@ def test_a_refused_body_names_the_field_or_the_line(body, says):
     with pytest.raises(BadRequest) as refused:
         decode_body(body, Body)
     assert says in str(refused.value)
+
+
+KEY_ID = "DKMGNZESVJQVBRW3TOV5P5"
+
+
+@pytest.mark.parametrize("text", [f"{KEY_ID}:a-b", f'"{KEY_ID}.a-b"'])
+def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
+    assert tidy_key(text) == f"{KEY_ID}.a-b"
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("", "It is empty"),
+        ("$KEY", "a variable that nothing has replaced"),
+        ("'hidden'", "has quotes"),
+        (f"Bearer {KEY_ID}.hidden", "the word Bearer"),
+        (KEY_ID, "only the id"),
+        (f"{KEY_ID}:hidden", "has a dot between"),
+        (f"hidden.{KEY_ID}", "comes first"),
+    ],
+)
+def test_a_refused_credential_is_explained_and_not_repeated(text, why):
+    assert why in find_mistake(text)
+    assert "hidden" not in find_mistake(text)

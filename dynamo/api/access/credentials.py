@@ -31,6 +31,7 @@ from dynamo.core.access.signature_v4 import (
     read_signature,
     signing_key,
 )
+from dynamo.core.input.credentials import find_mistake
 from dynamo.errors import AccessDenied, BadRequest
 
 PARAMETERS_MAX = 64
@@ -170,6 +171,8 @@ class Credentials:
             return ADMIN
         if _equal(token, self.metrics_token):
             return METRICS
+        if mistake := find_mistake(token):
+            raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")
         if dot:  # The tokens that a cluster makes have none.
             why = f"The access key is wrong. It is written ID.SECRET, and ID begins with {ID_MARK}."
             raise AccessDenied("wrong_token", why)

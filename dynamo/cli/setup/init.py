@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dynamo.cli.failure import WRONG_USE, Failure
+from dynamo.cli.login import read_piped
 from dynamo.cli.node_list import is_loopback
 from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
 from dynamo.cli.setup.own_node import CONF, SECRET, remember_conf
@@ -233,7 +234,7 @@ def _ask_for_secret() -> str:
     if sys.stdin.isatty():
         asked = "Secret of the cluster (`dynamo invite` on one of its nodes prints it)"
         return str(click.prompt(asked, hide_input=True, err=True))
-    line = sys.stdin.readline().strip()
+    line = read_piped()
     if not line:
         raise Failure(
             "To join, a node needs the secret of the cluster. `dynamo invite` on one of its "

@@ -13,6 +13,7 @@ from dynamo.cli.login import (
     login_file,
     read_ca,
     read_login,
+    read_piped,
     read_variable,
     set_login_aside,
     store_login,
@@ -75,7 +76,7 @@ def _ask() -> str:
             "Access key (ID.SECRET) or admin token", hide_input=True, err=True
         )
         return typed
-    line = sys.stdin.readline().strip()
+    line = read_piped()
     if not line:
         raise Failure("The standard input has no key. DYNAMO_KEY may have it too.", WRONG_USE)
     return line

@@ -16,6 +16,7 @@ from dynamo.cli.node_client import NodeClient
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import Bar
 from dynamo.cli.words import names, plural, printable, size, span
+from dynamo.core.input.quantities import read_number
 
 Json = Mapping[str, Any]
 
@@ -60,6 +61,12 @@ def plan(session: Session, **change: str | None) -> None:
                 f"Say which node gets that {option}, as in --{option} n2:{given[option]}. Only "
                 "beside --join is no name needed."
             )
+    if "weight" in given:
+        name, colon, weight = given["weight"].rpartition(":")
+        try:
+            given["weight"] = f"{name}{colon}{read_number(weight):.6f}".rstrip("0").rstrip(".")
+        except ValueError as error:
+            raise click.BadParameter(f"{weight!r} {error}.", param_hint="'--weight'") from None
     answer = session.client().ask("GET", "/v1/ring/plan", given)
     if session.as_json:
         session.print_answer(answer)

@@ -9,6 +9,7 @@ import click
 
 from dynamo.cli.failure import Failure
 from dynamo.cli.setup.programs import find_program, list_twistd_arguments
+from dynamo.core.input.text import unquote
 from dynamo.core.ring.hosts import PROCESSES_MAX
 
 DEFAULT_CONF = "/etc/dynamo/node.yaml"
@@ -49,6 +50,7 @@ WantedBy=multi-user.target
 def _check_processes(
     context: click.Context, option: click.Parameter, given: str | None
 ) -> str | None:
+    given = given and unquote(given).lower()
     if given not in (None, "auto", *map(str, range(1, PROCESSES_MAX + 1))):
         raise click.BadParameter(f"Give a number from 1 to {PROCESSES_MAX}, or auto.")
     return given

@@ -4,6 +4,7 @@
     values       the same inside a document, by the types of its fields
     text         the encodings in which editors and shells save a file, and JSON
     pem          files with certificates and private keys
+    credentials  our own access keys and tokens
     keys         the access keys of other stores
 
 Each reader raises `ValueError` for what it cannot read. Its text goes on where the caller has named
