@@ -29,6 +29,7 @@ After=network-online.target
 # The start is complete when the ports are open. `systemctl status` says if the node serves clients.
 Type=notify
 ExecStart={command}
+EnvironmentFile=-/etc/dynamo/environment
 {processes}# A start waits for no other node. But it may have to rebuild a large damaged store.
 TimeoutStartSec=infinity
 TimeoutStopSec=30
