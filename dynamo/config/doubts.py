@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from dynamo.config.environment import SECRETS, given_variables
+from dynamo.config.environment import SECRETS, given_variables, is_exact
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import NOT_REPLACED, RULES, is_file, is_secret, is_text, shown
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
@@ -48,7 +48,8 @@ def find_doubts(
     """
     variables = given_variables(environ).items()
     given = {
-        key: "" if name == SECRETS else as_template(str(environ[name])) for name, key in variables
+        key: "" if name == SECRETS or not is_exact(key) else as_template(str(environ[name]))
+        for name, key in variables
     }
     given.update(find_templates(values))
     for key, text in given.items():

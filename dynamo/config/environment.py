@@ -116,11 +116,20 @@ def _value(variable: str, key: str, text: str) -> object:
         return secrets
     if key == webhooks.SECTION:
         return read_value(unquote(text))
-    if not is_text(key):
-        text = unquote(text)
-        if text.startswith("[") and text.endswith("]"):
-            return read_value(text)
-    return None if text == "null" and (is_file(key) or not is_text(key)) else as_template(text)
+    if is_exact(key):
+        return None if text == "null" and is_file(key) else as_template(text)
+    text = unquote(text)
+    if text == "null" or (text.startswith("[") and text.endswith("]")):
+        return read_value(text)
+    return as_template(text)
+
+
+def is_exact(key: str) -> bool:
+    """Return True if blanks and quotes around the variable of a key are part of its value.
+
+    A node may have run with such a name or secret. But it has never found such a file to read.
+    """
+    return is_text(key) and (key == "log.audit" or not is_file(key))
 
 
 def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:

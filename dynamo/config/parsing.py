@@ -26,6 +26,7 @@ from dynamo.config.validation import (
     RULES,
     check,
     check_relations,
+    is_text,
     misread,
     refused,
     shown,
@@ -126,6 +127,10 @@ def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
     except Misread as error:
         raise misread(error) from None
     for name in _SECTIONS:
+        for key, each in read[name].items():
+            is_garbled = isinstance(each, str) and re.search("[\ud800-\udfff]", each)
+            if is_garbled and not is_text(f"{name}.{key}"):
+                raise ConfigError(f"{name}.{key}", "is not UTF-8; type it again")
         inner = {key for key in sections[name] if f"{name}.{key}" in _INNER}
         sections[name].update({key: each for key, each in read[name].items() if key not in inner})
     for name, key in (full.split(".") for full in _LISTS):

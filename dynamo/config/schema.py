@@ -38,7 +38,9 @@ class ConfigError(DynamoError):
         """`key` has its section in front, as in "node.name". It is "" for the file as a whole.
         `line` counts from 1, and is 0 if it is not known."""
         place = f"{source}, line {line}" if line else source
-        super().__init__(": ".join(part for part in (place, key, problem) if part))
+        text = ": ".join(part for part in (place, key, problem) if part)
+        # A path from a variable may have a line break, which would hide the cause.
+        super().__init__(text.replace("\r", "\\r").replace("\n", "\\n"))
         self.source, self.key, self.problem, self.line = source, key, problem, line
 
 

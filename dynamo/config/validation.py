@@ -79,7 +79,7 @@ def _is_name(text: str) -> bool:
 
 
 def _positive(value: float | None) -> bool:
-    return value is None or (value > 0 and math.isfinite(value))
+    return value is None or 0 < value < math.inf
 
 
 def _count(value: int | str) -> bool:

@@ -32,6 +32,7 @@ BAD = {
                                      "https://HOST/PATH; write it so"),
     "DYNAMO_LIMITS_MEMORY_BYTES": ("-1GB", "'-1GB' is negative; leave out the minus"),
     "DYNAMO_CLUSTER_SECRETS": ("a,b", """is not a list; write it like '["NEW", "OLD"]'"""),
+    "DYNAMO_NODE_WEIGHT": ("1\udcff", "is not UTF-8; type it again"),
     "DYNAMO_XYZ": ("1", "is not a setting; see conf/node.yaml"),
 }  # fmt: skip
 
@@ -111,6 +112,12 @@ def test_lists_and_null_can_come_from_variables(file: Path) -> None:
     assert config.cluster.listed_secrets == ("new, really", None)
     assert config.cluster.seeds == (Address("a", 7001), Address("::1", 7001))
     assert (config.log.audit, config.access) == (None, None)
+
+
+def test_a_path_may_come_from_a_file_of_variables_as_windows_saves_it(file: Path) -> None:
+    file.with_name("secret").write_text("the secret")
+    environ = {"DYNAMO_CLUSTER_SECRET_FILE": '"secret"\r'}
+    assert load(file, host_name="host", environ=environ).cluster.secret == "the secret"
 
 
 def test_a_node_needs_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
