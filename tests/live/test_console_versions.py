@@ -114,14 +114,23 @@ async def test_a_deleted_folder_comes_back(node, browser):
     page.wait("!document.querySelector('.deleted')", SOON_S)
     for name in NAMES:
         assert await owner.file("GET", FOLDER + name) == name.encode()
-    # An hour ago, which the dialog offers, the bucket was empty.
     use(page, "Restore files")
-    page.wait_for_text("4 files did not exist then, and will stay.", SOON_S)
+    page.wait_for_text("so it had no files at", SOON_S)  # The dialog offers an hour ago.
+    then = (await owner.ask("GET", f"/versions/{quote(FOLDER + NAMES[0], safe='')}")).json()
+    shown = json.dumps(then["versions"][0]["modified"])
+    page.wait(f"Date.now() > Date.parse({shown}) + 1000", SOON_S)
+    await owner.file("PUT", "new", b"new")
+    page.js(f"""(field => {{
+        const then = new Date({shown});
+        field.value = new Date(then - then.getTimezoneOffset() * 60000).toISOString().slice(0, 19);
+        field.dispatchEvent(new Event("input", {{bubbles: true}}));
+    }})(document.querySelector('[name=moment]'))""")
+    page.wait_for_text("1 file did not exist then, and will stay.", SOON_S)
     tab_to(page, "exact")
     page.press(" ")
-    page.wait_for_text("4 files did not exist then, and will be deleted.", SOON_S)
+    page.wait_for_text("1 file did not exist then, and will be deleted.", SOON_S)
     page.press("Enter")
-    page.wait_for_text("Deleted here: 2", SOON_S)
+    page.wait_for_text("Deleted here: 1", SOON_S)
     page.close()
 
 
@@ -268,6 +277,11 @@ async def test_the_command_lists_versions_and_restores(node, monkeypatch, tmp_pa
     assert (tmp_path / "old").read_bytes() == b"1"
     run(f"restore shell/dir/ --as-of {first['modified']}")
     assert await owner.file("GET", "dir/f") == b"1"
+    for row in run_command("versions", "shell/dir/f", url=node["n1"].url).stdout.splitlines()[-2:]:
+        day, clock, size = row.split()[1:4]
+        run_command("restore", "shell/dir/f", "--as-of", f"{day} {clock}", url=node["n1"].url)
+        assert len(await owner.file("GET", "dir/f")) == int(size)
+    assert "is in the future" in run("restore shell/dir/ --as-of 2999-01-01", 2)
     assert "is no time" in run("restore shell/dir/ --as-of soon", 2)
     monkeypatch.setenv("DYNAMO_KEY", "nonsense.secret")
     assert "The access key is wrong." in run("versions shell/", 4)
