@@ -12,6 +12,7 @@ from dynamo.cli import words
 from dynamo.core import phrases
 from dynamo.core.input.credentials import find_mistake, tidy_key
 from dynamo.core.input.keys import split_key
+from dynamo.core.input.moments import read_deadline
 from dynamo.core.input.quantities import (
     read_days,
     read_duration,
@@ -187,3 +188,24 @@ def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
 def test_a_refused_credential_is_explained_and_not_repeated(text, why):
     assert why in find_mistake(text)
     assert "hidden" not in find_mistake(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["90d", "in 90 days", "2027-04-15T08:00:00Z", "2027-04-15 10:00 +02:00", "1807776000"]
+)
+def test_an_end_is_a_moment_or_counts_from_now(text):
+    assert read_deadline(text, 1_800_000_000, is_local=False) == 1_807_776_000_000
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("90", "has no unit"),
+        ("2027-04-15", "no time zone"),
+        ("soon", "is no time"),
+        ("9999-12-31T23:00:00-12:00", "1970 to 9999"),
+    ],
+)
+def test_an_end_that_is_not_clear_is_refused(text, why):
+    with pytest.raises(ValueError, match=why):
+        read_deadline(text, 1_800_000_000, is_local=False)

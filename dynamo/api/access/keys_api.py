@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime
 from typing import Annotated
 from urllib.parse import urlencode
 
@@ -21,6 +20,7 @@ from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.secrets.access_keys import AccessKeys
 from dynamo.core.access.entries import RIGHTS, Right, RightName
 from dynamo.core.access.signature_v4 import LINK_S_MAX, make_link
+from dynamo.core.input.moments import read_deadline
 from dynamo.core.input.values import SECONDS
 from dynamo.core.versions.names import (
     check_bucket,
@@ -35,7 +35,6 @@ from dynamo.errors import AccessDenied, BadRequest, NoSuchKey, Replaced, Setting
 PREFIX_BYTES_MAX = 400
 """A right is stored under a name that contains its prefix. A row's key has at most 511 bytes."""
 
-_Moment = Annotated[datetime, msgspec.Meta(tz=True)]
 _LINK_SECONDS = msgspec.Meta(
     ge=1, le=LINK_S_MAX, description=f"1 to {LINK_S_MAX}, because a link works at most 7 days"
 )
@@ -53,7 +52,7 @@ class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
     """A name for people."""
 
     expires: str | None = None
-    """A time as in RFC 3339, from which the key is refused."""
+    """The time from which the key is refused: as in RFC 3339, or counted from now, as `90d`."""
 
     create_buckets: bool = False
     """True if the key may create buckets, which it then owns."""
@@ -158,7 +157,9 @@ class KeysApi:
     async def create_key(self, request: Request) -> Answer:
         """Create an access key."""
         wanted = await read_json(request, _NewKey)
-        expires = None if wanted.expires is None else _time_ms(wanted.expires)
+        expires = (
+            None if wanted.expires is None else _read_end_ms(wanted.expires, self._wall_clock())
+        )
         made = await self._keys.make(
             wanted.name, expires, create_buckets=wanted.create_buckets, email=wanted.email
         )
@@ -311,11 +312,11 @@ class KeysApi:
         )
 
 
-def _time_ms(text: str) -> int:
+def _read_end_ms(text: str, now: float) -> int:
     try:
-        return int(msgspec.convert(text, _Moment).timestamp() * 1000)
-    except (msgspec.ValidationError, OverflowError):
-        raise _bad("expires must be a time with a zone, such as 2027-01-31T12:00:00Z.") from None
+        return read_deadline(text, now, is_local=False)
+    except ValueError as error:
+        raise _bad(f"expires: {text[:60]!r} {error}.") from None
 
 
 def _bad(detail: str) -> BadRequest:

@@ -24,7 +24,13 @@ if TYPE_CHECKING:
     from dynamo.config import Config
 
 PORTS = {"api": 8001, "cluster": 7001, "s3": 9001}
-SET_ELSEWHERE = ("DYNAMO_CLUSTER_NAME", "DYNAMO_CLUSTER_SEEDS", "DYNAMO_JOIN", f"{SECRET}_FILE")
+SET_ELSEWHERE = (
+    "DYNAMO_CLUSTER_NAME",
+    "DYNAMO_CLUSTER_SEEDS",
+    "DYNAMO_JOIN",
+    f"{SECRET}_FILE",
+    f"{SECRET}S",
+)
 """With one of these variables, the file alone does not say to which cluster the node belongs."""
 
 HEAD = "# `dynamo init` has written this. All other settings have their defaults.\n"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import click
@@ -11,11 +11,11 @@ import click
 from dynamo.cli.failure import NOT_THERE, Failure
 from dynamo.cli.node_client import NodeClient, quoted
 from dynamo.cli.places import STORED_PATH, StoredPath, read_path
-from dynamo.cli.quantities import DURATION
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import print_table
 from dynamo.cli.verb_names import GroupWithOtherNames
 from dynamo.cli.words import moment, names, printable
+from dynamo.core.input.moments import read_deadline
 
 Json = Mapping[str, Any]
 
@@ -44,31 +44,42 @@ def command() -> None:
     """Make and revoke access keys, and give them rights."""
 
 
+def _read_end(text: str, now: float) -> str:
+    """Return the end of a key as in RFC 3339."""
+    try:
+        seconds = read_deadline(text, now, is_local=True) / 1000
+        if seconds <= now:
+            raise ValueError("is past; give a later time, with its year")
+        return datetime.fromtimestamp(seconds, UTC).isoformat()
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r} {error}.", param_hint="'--expires'") from None
+
+
 @command.command("make")
 @click.argument("name")
 @with_rights
 @click.option("--create-buckets", is_flag=True, help="The key may make buckets of its own.")
-@click.option("--expires", type=DURATION, metavar="TIME", help="Revoke the key after, say, 90d.")
+@click.option("--expires", metavar="TIME", help="Revoke the key after, say, 90d, or on 2027-01-31.")
 @click.option("--email", default="", help="An address by which S3 clients can name the key's user.")
 @with_cluster
 def make(
     session: Session,
     name: str,
     create_buckets: bool,
-    expires: int | None,
+    expires: str | None,
     email: str,
     **rights: tuple[str],
 ) -> None:
     """Make a key and print it. NAME is for people."""
+    end = None if expires is None else _read_end(expires, session.timing.wall())
     client, wanted = session.client(), list(_read_rights(rights))
     for place, _ in wanted:
         client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
     if email:
         body["email"] = email
-    if expires is not None:
-        now = datetime.fromtimestamp(session.timing.wall(), UTC)
-        body["expires"] = (now + timedelta(seconds=expires)).isoformat()
+    if end is not None:
+        body["expires"] = end
     # A second try could make a second key.
     answer = client.ask("POST", "/v1/keys", body=body, repeat=False)
     made = answer.json()

@@ -1,6 +1,7 @@
 """The one reader for what people type, so that settings, options and bodies take it alike.
 
     quantities   numbers, sizes, rates, lengths of time, true and false
+    moments      points in time
     values       the same inside a document, by the types of its fields
     text         the encodings in which editors and shells save a file, and JSON
     pem          files with certificates and private keys

@@ -5,7 +5,10 @@ from __future__ import annotations
 import re
 from datetime import UTC, date, datetime, timedelta
 
-from dynamo.core.input.quantities import CHARS_MAX, NoQuantity, read_duration
+from dynamo.core.input.quantities import CHARS_MAX, DAY_S, NoQuantity, read_duration
+
+YEARS_MAX = 1000
+_YEAR_10000_MS = 253_402_300_800_000
 
 _REFUSAL = "is no time; write it like 14:30, 'yesterday 18:00', '2026-12-24 18:00' or '2h ago'"
 _MONTHS = "january february march april may june july august september october november december"
@@ -45,6 +48,28 @@ def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
         return _read_calendar(_BASIC.sub(r"\1t\2:\3:\4", text), now, is_local)
     except (OverflowError, OSError):
         raise NoQuantity(_REFUSAL) from None
+
+
+def read_deadline(text: str, now: float, *, is_local: bool) -> int:
+    """Return the millisecond since the epoch at which something ends.
+
+    A length of time, such as "90d" or "in 2 days", counts from `now` on. The rest is as above.
+    """
+    try:
+        seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)", "", text))
+    except ValueError as error:
+        try:
+            ms = read_moment(text, now, is_local=is_local)[0]
+        except NoQuantity:
+            if not isinstance(error, NoQuantity):
+                raise error from None
+            raise NoQuantity("is no time; write it like 90d or 2027-01-31T12:00:00Z") from None
+        if not 0 <= ms < _YEAR_10000_MS:
+            raise ValueError("is not in the years 1970 to 9999; give another time") from None
+        return ms
+    if seconds > YEARS_MAX * 366 * DAY_S:
+        raise ValueError("is more than a thousand years; give a shorter time")
+    return int((now + seconds) * 1000)
 
 
 def _has_day(text: str) -> bool:
