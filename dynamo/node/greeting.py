@@ -12,6 +12,12 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
+def warn_of_doubts(config: Config) -> None:
+    """Log the doubtful settings. They may be the reason why the start fails, so they come first."""
+    for doubt in config.doubts if config.node.process == 0 else ():
+        log.warn("{doubt}", doubt=doubt)
+
+
 def greet(config: Config, *, asks_for_keys: bool) -> None:
     """Log the node's addresses, and warn of all that strangers could do."""
     listen = config.listen
@@ -22,8 +28,6 @@ def greet(config: Config, *, asks_for_keys: bool) -> None:
         cluster=listen.cluster,
         where=config.node.data_dir,
     )
-    for doubt in config.doubts:
-        log.warn("{doubt}", doubt=doubt)
     for warning in warnings(config, asks_for_keys=asks_for_keys):
         log.warn("{warning}", warning=warning)
 

@@ -66,7 +66,7 @@ from dynamo.node.client_ports import (
 )
 from dynamo.node.data_directory import check_directory, notice_copy
 from dynamo.node.deliveries import build_deliveries
-from dynamo.node.greeting import greet
+from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.identity import NodeIdentity
 from dynamo.node.journal import Journal, follow_ring
 from dynamo.node.other_parts import keep_note
@@ -178,6 +178,7 @@ class Node(Service):
         """Start, or raise `DynamoError`. A supervisor decides when `client_ports` are opened."""
         super().startService()
         self._is_supervised = is_supervised
+        warn_of_doubts(self.config)
         try:
             self.build()
             self._build_servers()

@@ -179,6 +179,10 @@ async def test_each_setting_says_what_it_does_and_does_it(node, browser):
         page.wait_for_text(effect, SOON_S)
         if setting == "Expiry":
             look_at(page)
+            field = "document.querySelector('[name=days]')"
+            page.js(f"{field}.value = '1y'")  # It must not become one day.
+            page.wait(f"{field}.validity.patternMismatch", SOON_S)
+            page.js(f"{field}.value = '7'")
         tab_to(page, "Cancel")
         page.press("Tab")
         page.press("Enter")
