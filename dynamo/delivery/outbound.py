@@ -159,6 +159,10 @@ class TargetClient:
         finally:
             del self._pool.running[exchange]
 
+    def close_idle(self) -> None:
+        """Close the connections that no request uses."""
+        self._pool.closeCachedConnections()
+
     def _find_route(self) -> Route:
         if self._route is None:
             outbound = self._outbound
