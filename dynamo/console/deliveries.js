@@ -76,28 +76,48 @@ function item(delivery) {
     <p>${kind === "copy" ? html`${from} is mirrored to ${to}` : html`${from} tells its changes to the webhook ${to}`}
       <bdi class="dim">${readable(address)}</bdi></p>
     <p class="dim">${progress(delivery)}</p>
-    ${failures(delivery).map(text => html`<p class="warn">${text}</p>`)}</div></li>`;
+    ${failures(delivery).map(text => html`<p class="warn">${text}</p>`)}
+    ${delivery.held ? holding(delivery) : nothing}</div></li>`;
+}
+
+const quoted = word => /^[\w.+=:,@%/-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
+const examples = (keys, total) => total > keys.length ? `${keys.map(readable).join(", ")} and others` : names(keys.map(readable));
+
+/** Return why a mirror leaves copies alone, and the two ways to go on. */
+function holding({bucket, mirror, held, held_keys: keys, has_more_held: hasMore, is_stopped: isStopped}) {
+  const which = html`${hasMore ? "at least " : ""}${files(held)}: <bdi>${examples(keys, held)}</bdi>`;
+  const command = `dynamo mirror resume ${quoted(bucket)} ${quoted(mirror)}`;
+  return html`<p class="warn">${isStopped
+    ? html`The other side is ahead in ${which}. This side has lost what it once sent. No copy is replaced or deleted now.`
+    : html`The other side has contents that this side does not know, in ${which}. They may be the last copies, so they stay.`}</p>
+    <p>To bring these files here: <code>${command} --fetch</code></p>
+    <p>To give them up: <code>${command} --overwrite</code></p>`;
 }
 
 const since = ms => duration(Math.max(0, now() - ms) / 1000);
 const changes = number => `${count(number)} change${number === 1 ? "" : "s"}`;
 
 /** Return sentences on how far a delivery is. */
-function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, last_success_ms: success}) {
+function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, last_success_ms: success, held, is_stopped: isStopped}) {
   if (state === "unserved") return "Nothing is sent.";
   if (state === "unknown") return "The node that sends it has not said how far it is.";
   const done = sent ? `${changes(sent)} sent${success ? `, the last ${since(success)} ago` : ""}.` : "Nothing was sent yet.";
+  if (held) return `${isStopped ? "Stopped" : "It holds back files"}. ${done}`;
+  if (state === "sending" && !waiting && !hasMore) return `It compares both sides. ${done}`;
   if (state === "current") return `Up to date. ${done}`;
   const left = waiting ? `${hasMore ? "more than " : ""}${changes(waiting)} to send` : "changes wait";
   return `${behind >= 1 ? `${duration(behind)} behind` : "Sending"}: ${left}. ${done}`;
 }
 
 /** Return a sentence for each thing that is wrong. */
-function failures({state, failing_since_ms: failing, last_error: error, refused, refused_keys: keys, gap_ms: gap}) {
+function failures({state, failing_since_ms: failing, last_error: error, refused, refused_keys: keys, gap_ms: gap,
+  has_more_refused: hasMore, missed_ms: missed, omissions}) {
   return [
-    state === "failing" && html`It has failed for ${since(failing)}, and is tried again. <bdi>${readable(error)}</bdi>`,
+    failing && html`It has failed for ${since(failing)}, and is tried again. <bdi>${readable(error)}</bdi>`,
     state === "unserved" && "No node that is up knows this target.",
-    refused && html`It refuses ${files(refused)}: <bdi>${names(keys.map(readable))}</bdi>. ${state === "failing" ? "" : readable(error)}`,
+    refused && html`It refuses ${hasMore ? "more than " : ""}${files(refused)}: <bdi>${examples(keys, refused)}</bdi>. ${state === "failing" ? "" : readable(error)}`,
     gap && now() - gap < DAY_MS && `It was too far behind ${since(gap)} ago, and may have missed deletes.`,
+    missed && now() - missed < DAY_MS && `Copies were missing there ${since(missed)} ago. They are sent again.`,
+    omissions?.length && `Some copies lack ${names(omissions)}.`,
   ].filter(Boolean);
 }

@@ -16,10 +16,10 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from dynamo.core.delivery.backlog import PAUSE_MAX_S, Backlog
-from dynamo.core.delivery.deliveries import Delivery, DeliveryStatus
+from dynamo.core.delivery.deliveries import KEYS_SHOWN, Delivery, DeliveryStatus
 from dynamo.core.feed.changes import EVERYTHING, Change, Feed
 from dynamo.delivery.progress import DeliveryProgress, ProgressRecord
-from dynamo.delivery.targets import ChangeSender, DeliveryFailed
+from dynamo.delivery.targets import AuditingSender, ChangeSender, DeliveryFailed, FilesFailed
 from dynamo.delivery.work import RunningWork
 from dynamo.errors import DynamoError, PositionExpired
 from dynamo.log import make_logger
@@ -45,7 +45,11 @@ RECORDS_AT_ONCE, CHECKS_AT_ONCE = 16, 4
 LATE_MS = 600_000
 """The time by which the clocks of two changes may disagree with their order in the feed."""
 
-KEYS_SHOWN = 5
+REFUSED_SHARES = 50
+"""If its sender audits, a follower sets aside so many times its share. It forgets further files."""
+
+AUDIT_LOOK_S = 0.25
+"""Seconds between two looks whether a step of an audit is due."""
 
 log = make_logger()
 
@@ -119,6 +123,11 @@ class Follower:
         """The time since which the cluster does not answer, and its last error."""
         self._lost = (0, "")
         """The same for the checks of the target."""
+        self._unaudited = (0, "")
+        """The same for the audit."""
+        self._auditor = sender if isinstance(sender, AuditingSender) else None
+        self._has_forgotten = False
+        """False if no refused file was forgotten since the last round of the audit."""
         self._work = RunningWork()
         self._room: Deferred[None] | None = None
         """Fires when the backlog has room for the next page."""
@@ -129,6 +138,8 @@ class Follower:
         """Go on from the stored progress."""
         self._work.begin(self._follow())
         self._work.begin(self._check())
+        if self._auditor is not None:
+            self._work.begin(self._audit(self._auditor))
 
     def stop(self) -> None:
         """Cancel all that is under way. The next follower repeats it."""
@@ -144,6 +155,7 @@ class Follower:
         async with self._take_turn(self._tools.records):
             self._is_changed, backlog, progress = False, self._backlog, self._progress
             progress.position, progress.since_ms = backlog.position, backlog.since_ms
+            progress.refused = 0 if self._auditor is None else len(backlog) - backlog.unrefused
             try:
                 await self.record.save(progress, backlog.set_aside)
             except BaseException as error:
@@ -155,16 +167,18 @@ class Follower:
         """Return the state of the delivery."""
         backlog, delivery, refused = self._backlog, self.delivery, self._backlog.refused
         told = msgspec.structs.asdict(self._progress)
-        del told["position"], told["since_ms"], told["skips_before_ms"]
+        del told["position"], told["since_ms"], told["skips_before_ms"], told["refused"]
         now_ms = self._tools.wall_ms()
         is_unreadable = bool(self._unreadable[0])
-        if (hindrance := self._unreadable if is_unreadable else self._lost)[0]:
+        if (hindrance := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[
+            0
+        ]:
             told["failing_since_ms"], told["last_error"] = hindrance
             told["last_error_ms"] = now_ms
         times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
         oldest_ms = max(min(times, default=now_ms), delivery.created_ms)
         is_busy = bool(times) or not backlog.position
-        return DeliveryStatus(
+        status = DeliveryStatus(
             **name_delivery(self.record.bucket, delivery),
             state="failing" if told["failing_since_ms"] else "sending" if is_busy else "current",
             address=self._sender.address,
@@ -177,6 +191,7 @@ class Follower:
             refused_keys=tuple(refused[:KEYS_SHOWN]),
             **told,
         )
+        return status if self._auditor is None else self._auditor.amend(status)
 
     # Reading.
 
@@ -203,7 +218,7 @@ class Follower:
             progress, set_aside = await self.record.load()
         wanted = filter(self._sender.is_wanted, set_aside)
         self._progress = progress
-        self._backlog = Backlog(progress.position, progress.since_ms, wanted)
+        self._backlog = Backlog(progress.position, progress.since_ms, wanted, progress.refused)
         self._unread_ms = self._tools.wall_ms()
         self._turns.wake(self)
         return progress.position
@@ -274,6 +289,8 @@ class Follower:
         del self._work[sending]
         if not isinstance(result, Failure):
             self._succeed(changes)
+        elif isinstance(result.value, FilesFailed):
+            self._refuse(changes, result.value)
         elif not self._is_stopped:
             self._fail(changes, result.value)
         self._turns.end_turn(self)
@@ -283,19 +300,42 @@ class Follower:
                 room.callback(None)
 
     def _succeed(self, changes: list[Change]) -> None:
-        progress = self._progress
         self._backlog.succeed(changes)
+        self._count_sent(len(changes))
+
+    def _count_sent(self, count: int) -> None:
+        progress = self._progress
         self._lost = (0, "")
-        self._turns.sent += len(changes)
-        progress.sent += len(changes)
+        self._turns.sent += count
+        progress.sent += count
         progress.last_success_ms, progress.failing_since_ms = self._tools.wall_ms(), 0
         self._note_change()
+
+    def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
+        progress, backlog, why = self._progress, self._backlog, self._explain(error)
+        sizes = {key: each.refused_bytes for key, each in error.files.items()}
+        before = (backlog.keeping_back, backlog.unrefused, progress.last_error)
+        if len(sizes) < len(changes):
+            self._count_sent(len(changes) - len(sizes))
+        if backlog.refuse(changes, sizes, self._clock.seconds(), self._room_aside()):
+            progress.has_more_refused = self._has_forgotten = True
+        self._turns.failed += 1
+        progress.failed += 1
+        progress.last_error, progress.last_error_ms = why, self._tools.wall_ms()
+        since_ms = progress.failing_since_ms or progress.last_error_ms
+        progress.failing_since_ms = since_ms if backlog.unrefused else 0
+        if before != (backlog.keeping_back, backlog.unrefused, why):
+            self._note_change()
+
+    def _room_aside(self) -> int:
+        """Return the number of changes that may be set aside."""
+        return self._tools.share() * (1 if self._auditor is None else REFUSED_SHARES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
         progress, backlog, why = self._progress, self._backlog, self._explain(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
         before = (backlog.keeping_back, progress.failing_since_ms, progress.last_error)
-        now, room = self._clock.seconds(), self._tools.share()
+        now, room = self._clock.seconds(), self._room_aside()
         self._turns.failed += 1
         progress.failed += 1
         progress.last_error, progress.last_error_ms = why, self._tools.wall_ms()
@@ -318,6 +358,39 @@ class Follower:
                 self._lost = (self._lost[0] or self._tools.wall_ms(), self._explain(error))
             await deferLater(self._clock, CHECK_AGAIN_S if self._lost[0] else CHECK_S)
 
+    async def _audit(self, sender: AuditingSender) -> None:
+        """Let the sender look for what its target lacks, whenever the follower has caught up."""
+        while not self._is_stopped:
+            backlog, pause_s = self._backlog, AUDIT_LOOK_S
+            has_caught_up = bool(backlog.position) and self._unread_ms is None
+            is_due = self._clock.seconds() >= sender.audit_at
+            if is_due and has_caught_up and backlog.unrefused < self._tools.share() // 2:
+                try:
+                    why, pause_s = await self._audit_step(sender), 0.0
+                except Exception as error:
+                    if self._is_stopped:
+                        return
+                    why, pause_s = self._explain(error), PAUSE_MAX_S
+                since_ms = self._unaudited[0] or self._tools.wall_ms()
+                self._unaudited = (since_ms if why else 0, why)
+            await deferLater(self._clock, pause_s)
+
+    async def _audit_step(self, sender: AuditingSender) -> str:
+        """Do one step, and return its trouble."""
+        backlog, progress = self._backlog, self._progress
+        is_full = len(backlog) >= self._room_aside()
+        async with self._take_turn(self._turns.checks):
+            audited = await sender.audit(lambda key: is_full or key in backlog)
+        backlog.add_missed(audited.missed)
+        self._has_forgotten |= is_full
+        if audited.ends_round:
+            if progress.has_more_refused and not self._has_forgotten:
+                progress.has_more_refused = False
+                self._note_change()
+            self._has_forgotten = False
+        self._turns.wake(self)
+        return audited.trouble
+
     @asynccontextmanager
     async def _take_turn(self, limit: DeferredSemaphore) -> AsyncIterator[None]:
         async with limit:
@@ -330,7 +403,13 @@ class Follower:
         if isinstance(error, DynamoError):
             return str(error)[:500]
         why = "This node had an unexpected error. Its log has the details."
-        if why not in self._progress.last_error + self._unreadable[1] + self._lost[1]:
+        if (
+            why
+            not in self._progress.last_error
+            + self._unreadable[1]
+            + self._lost[1]
+            + self._unaudited[1]
+        ):
             log.failure("A delivery failed and is tried again", failure=Failure(error))
         return why
 

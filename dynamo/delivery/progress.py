@@ -40,6 +40,10 @@ class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
     last_error: str = ""
     last_error_ms: int = 0
     gap_ms: int = 0
+    has_more_refused: bool = False
+
+    refused: int = 0
+    """So many of the changes that are set aside count as refused. They come first."""
 
 
 @attrs.frozen

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Protocol
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol, runtime_checkable
 
-from dynamo.core.delivery.deliveries import Delivery, Kind
+from dynamo.core.delivery.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.core.feed.changes import Change
 from dynamo.core.versions.bucket import Bucket
 from dynamo.errors import Unavailable
@@ -22,6 +22,35 @@ class DeliveryFailed(Unavailable):
     def __init__(self, why: str, *, is_down: bool = False) -> None:
         super().__init__(why)
         self.is_down = is_down
+
+
+class FileFailure(NamedTuple):
+    """The reason why one file of several has not arrived."""
+
+    why: str
+
+    refused_bytes: int | None
+    """The size of what the target has not taken. None if the fault lies with this cluster."""
+
+
+class FilesFailed(DeliveryFailed):
+    """A try in which these files have failed, and all others have arrived."""
+
+    def __init__(self, files: Mapping[str, FileFailure]) -> None:
+        super().__init__(next(iter(files.values())).why)
+        self.files = files
+
+
+class Audited(NamedTuple):
+    """The result of one step of an audit."""
+
+    missed: Sequence[Change]
+    """Stand for the files that the target lacks, although no change of them waits."""
+
+    ends_round: bool
+
+    trouble: str = ""
+    """A sentence about a failure that has not stopped the step."""
 
 
 class ChangeSender(Protocol):
@@ -51,6 +80,21 @@ class ChangeSender(Protocol):
 
     async def check(self) -> None:
         """Raise as `send` would if the target is lost. This is called while nothing waits."""
+
+
+@runtime_checkable
+class AuditingSender(ChangeSender, Protocol):
+    """A sender that can find out what its target lacks. So its follower may forget a change."""
+
+    @property
+    def audit_at(self) -> float:
+        """Return the time of the clock from which on the next step of the audit is due."""
+
+    async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
+        """Do one step, or raise as `send` would. `is_waiting` tells if a file will be sent."""
+
+    def amend(self, status: DeliveryStatus) -> DeliveryStatus:
+        """Return the state of the delivery with what only the sender knows."""
 
 
 class TargetKind(Protocol):

@@ -24,7 +24,7 @@ def build_deliveries(parts: NodeParts, coordinator: Coordinator, feed: Feed) -> 
     outbound = Outbound(parts.reactor, own_ports, parts.config.proxies)
     service = DeliveryService(coordinator, feed, outbound, parts.wall_ms, events.keep_seconds)
     service.add_kind(Webhooks(events.webhooks, outbound, parts.wall_ms))
-    service.add_kind(Mirrors(coordinator, outbound))
+    service.add_kind(Mirrors(coordinator, outbound, events.keep_seconds))
     parts.local.handlers.update(service.handlers())
     return service
 

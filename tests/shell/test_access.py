@@ -75,6 +75,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/buckets/<bucket>/mirrors": frozenset(("owner", "admin")),
     "DELETE /v1/buckets/<bucket>/mirrors/<mirror_id>": frozenset(("owner", "admin")),
     "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/verify": frozenset(("owner", "admin")),
+    "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/resume": frozenset(("owner", "admin")),
     "GET /v1/remotes": NOBODY_ELSE,
     "PUT /v1/remotes/<name>": NOBODY_ELSE,
     "DELETE /v1/remotes/<name>": NOBODY_ELSE,

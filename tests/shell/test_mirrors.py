@@ -99,7 +99,7 @@ def test_a_mirror_heeds_its_prefix_and_can_keep_deleted_files(differing):
 
 
 def test_a_verification_finds_what_others_did_there_and_mends_it(differing, monkeypatch):
-    for module in ("remote_bucket", "verifying"):
+    for module in ("listing", "pages"):
         monkeypatch.setattr(f"dynamo.delivery.copying.{module}.PAGE", 2)
     here, there = make_sites(1, 1)
     for key in "abcdef":

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from dynamo.sim.clients.http_client import HttpClient
 from tests.support.cluster import API_PORT, S3_PORT, GossipCluster
+from tests.support.cluster_node import Drive
 from tests.support.s3 import BUCKET, S3Cluster
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -39,6 +40,19 @@ class Site(S3Cluster):
         self.cluster.until(self.cluster.whole, "the node is back")
         self._http = HttpClient(self.reactor)
 
+    def take_snapshot(self):
+        """Return a copy of the first node's disk, and restart the node."""
+        drive = self.cluster.nodes[self.names[0]].drive
+        snapshot = Drive({name: t.copy() for name, t in drive.tables.items()}, dict(drive.chunks))
+        self.restart()
+        return snapshot
+
+    def put_back(self, snapshot):
+        """Start the first node from a snapshot, after a moment."""
+        self.cluster.nodes[self.names[0]].kill()
+        self.cluster.pass_time(1.5)
+        self.restart(drive=snapshot)
+
     def call(self, method, path, body=None, status=200, **headers):
         """Send a request to the other API, and return the JSON of its answer."""
         data = b"" if body is None else json.dumps(body).encode()
@@ -60,12 +74,22 @@ class Site(S3Cluster):
     def deliveries(self):
         return self.call("GET", "/v1/deliveries")["deliveries"]
 
-    def verify(self, mirror_id, *, repair=False):
+    def resume(self, mirror_id, decision=None):
+        self.call(
+            "POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror_id}/resume", {"decision": decision}
+        )
+
+    def contents(self):
+        """Return the current content of each file."""
+        keys = self.ask("GET", f"/{BUCKET}").texts("Contents/Key")
+        return {key: self.get(key).body for key in keys}
+
+    def verify(self, mirror_id, *, repair=False, **more):
         """Return the difference of each file that has one."""
         found, after = {}, ""
         while after is not None:
             path = f"/v1/buckets/{BUCKET}/mirrors/{mirror_id}/verify"
-            page = self.call("POST", path, {"after": after, "repair": repair})
+            page = self.call("POST", path, {"after": after, "repair": repair, **more})
             found |= {each["key"]: each["difference"] for each in page["differences"]}
             after = page["next"]
         return found

@@ -69,6 +69,7 @@ NEEDS: dict[tuple[str, str], Need] = {
     ("POST", "/v1/buckets/<bucket>/mirrors"): "PutReplicationConfiguration",
     ("DELETE", "/v1/buckets/<bucket>/mirrors/<mirror_id>"): "PutReplicationConfiguration",
     ("POST", "/v1/buckets/<bucket>/mirrors/<mirror_id>/verify"): "PutReplicationConfiguration",
+    ("POST", "/v1/buckets/<bucket>/mirrors/<mirror_id>/resume"): "PutReplicationConfiguration",
     ("GET", "/v1/buckets/<bucket>/keys"): "own bucket",
     ("PUT", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",
     ("DELETE", "/v1/buckets/<bucket>/keys/<key_id>"): "own bucket",

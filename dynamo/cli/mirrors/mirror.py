@@ -1,24 +1,31 @@
-"""The verbs `dynamo mirror add`, `ls`, `rm`, `verify` and `wait`."""
+"""The verbs `dynamo mirror add`, `ls`, `rm`, `resume`, `verify` and `wait`."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any
 
 import click
 
 from dynamo.cli.failure import NOT_THERE, Failure
+from dynamo.cli.mirrors.comparing import (
+    Tally,
+    compare,
+    describe_decision,
+    describe_repair,
+    explain_difference,
+    path_of,
+)
 from dynamo.cli.mirrors.remote import KEY_VARIABLE, rate, read_remote, with_remote
 from dynamo.cli.node_client import NodeClient, quoted
 from dynamo.cli.places import STORED_PATH, read_path
 from dynamo.cli.quantities import SECONDS
-from dynamo.cli.reports.deliveries import print_deliveries
+from dynamo.cli.reports.deliveries import has_only_refused, name_refused, print_deliveries
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
-from dynamo.cli.terminal import Bar, print_table
+from dynamo.cli.terminal import Bar, print_table, print_text
 from dynamo.cli.verb_names import GroupWithOtherNames
 from dynamo.cli.words import names, plural, printable, span
 
@@ -34,12 +41,11 @@ POLL_S = 0.5
 QUIET_S = 2.0
 """Seconds for which nothing must have waited. The latest writes need a moment to reach the feed."""
 
-_DIFFERENCES = {
-    "missing": "has no copy",
-    "different": "has another copy",
-    "extra": "exists only there",
-    "newer": "is newer there",
-    "failed": "fails",
+_DELETES = {"all": True, "markers": "markers", "none": False}
+_ABOUT_DELETES = {
+    "copied": "Deletes are copied too.",
+    "only markers": "Delete markers are copied too, but deleted versions stay there.",
+    "not copied": "Deletes are not copied.",
 }
 
 
@@ -52,17 +58,27 @@ def command() -> None:
 @click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
 @click.argument("target", metavar="URL|REMOTE[/BUCKET]")
 @click.option("--no-deletes", is_flag=True, help="Keep the copies of files that are deleted here.")
+@click.option(
+    "--deletes",
+    type=click.Choice(list(_DELETES)),
+    help="The deletes to copy. With `markers`, deleted versions stay there.  [default: all]",
+)
 @with_remote
 @with_cluster
-def add(session: Session, place: str, target: str, no_deletes: bool, **options: Any) -> None:
+def add(
+    session: Session, place: str, target: str, no_deletes: bool, deletes: str | None, **options: Any
+) -> None:
     """Copy all files of a bucket to another store, and from now on each change.
 
     URL is the address of its S3 API, such as https://backup.example.com:9001. It needs the admin
     token, and a key for that store in DYNAMO_REMOTE_KEY (ID.SECRET). A bucket's owner can give the
     name of a remote instead. The bucket there has the same name unless you add another one.
 
-    Run it again to change the key, the limit or --no-deletes.
+    Run it again to change the key or an option. What you do not name stays as it is.
     """
+    if no_deletes and deletes not in (None, "none"):
+        raise click.UsageError("Give either --no-deletes or --deletes.")
+    deletes = "none" if no_deletes else deletes
     client, source = session.client(ADD_S), read_path(place)
     found = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
     if found is None:
@@ -74,14 +90,26 @@ def add(session: Session, place: str, target: str, no_deletes: bool, **options: 
         remote = _add_remote(client, wanted, f"{source.bucket}/{there}")
     elif any(value is not None for value in options.values()):
         raise click.UsageError("--limit, --ca and --region go with a URL, or `dynamo remote add`.")
-    body = {"remote": remote, "bucket": there, "prefix": source.key, "deletes": not no_deletes}
+    body: dict[str, Any] = {"remote": remote, "bucket": there, "prefix": source.key}
+    before = {each["id"]: each for each in _find_all(client, source.bucket)}
+    body |= {"deletes": _DELETES[deletes]} if deletes else {}
     answer = client.ask("POST", f"/v1/buckets/{quoted(source.bucket)}/mirrors", body=body)
     made = answer.json()
     text = f"{printable(place)} is now copied to {made['url']}."
-    text += " Deletes are not copied." if no_deletes else " Deletes are copied too."
-    if made["loses_versions"]:
+    text += f" {_ABOUT_DELETES[_name_deletes(made)]}"
+    if made["deletes"] and not before.get(made["id"], made)["deletes"]:
+        text += " The copies that were kept so far stay, until `dynamo mirror verify --repair`."
+    if made.get("limits"):
+        text += f" {printable(' '.join(made['limits']))}"
+    elif made["loses_versions"]:
         text += " That bucket keeps no versions, so it gets only the current ones."
     session.print_or_say(answer, f"{text} `dynamo mirror ls` shows how far it is.")
+
+
+def _name_deletes(mirror: Json) -> str:
+    return (
+        "copied" if mirror["deletes"] else "only markers" if mirror.get("markers") else "not copied"
+    )
 
 
 def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
@@ -121,13 +149,16 @@ def listed(session: Session, bucket: str) -> None:
             (
                 *(each["id"], f"{each['bucket']}/{each['prefix']}"),
                 (each["url"] or f"no remote {each['remote']}") + " (off)" * (not each["enabled"]),
-                *("copied" if each["deletes"] else "not copied", rate(each["bytes_per_second"])),
+                *(_name_deletes(each), rate(each["bytes_per_second"])),
             )
             for each in mirrors
         ]
         print_table(("ID", "FILES", "COPIED TO", "DELETES", "LIMIT"), rows)
         click.echo()
         print_deliveries(list(states.values()), session.timing.wall(), everything=True)
+        for state in states.values():
+            if state["refused"] and state["state"] != "failing":
+                print_text(f"The last refusal in {state['bucket']}: {state['last_error']}")
 
 
 @command.command("rm")
@@ -137,63 +168,76 @@ def listed(session: Session, bucket: str) -> None:
 def remove(session: Session, bucket: str, mirror_id: str) -> None:
     """End a mirror. The copies stay. ID is needed if the bucket has several."""
     client = session.client()
-    mirrors = _choose(client, bucket, mirror_id)
-    if len(mirrors) > 1:
-        ids = printable(names([each["id"] for each in mirrors]))
-        raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
+    mirror = _choose_one(client, bucket, mirror_id)
     # It was there a moment ago. So if it is gone now, an earlier try has ended it.
-    answer = client.ask("DELETE", _path(mirrors[0]), accept=(409,))
+    answer = client.ask("DELETE", path_of(mirror), accept=(409,))
     session.print_or_say(answer, "The mirror has ended. The copies stay as they are.")
+
+
+@command.command("resume")
+@click.argument("bucket")
+@click.argument("mirror_id", metavar="[ID]", default="")
+@click.option("--fetch", is_flag=True, help="Bring the files here that only the other side has.")
+@click.option("--overwrite", is_flag=True, help="Give up the copies that the mirror holds.")
+@with_yes
+@with_cluster
+def resume(
+    session: Session, bucket: str, mirror_id: str, fetch: bool, overwrite: bool, yes: bool
+) -> None:
+    """Let a mirror go on that holds copies, because they may be the last ones.
+
+    Both options show how many files they concern, and ask. Without one, the mirror only looks at
+    all files now, and tries the refused ones again.
+    """
+    if fetch and overwrite:
+        raise click.UsageError("Give either --fetch or --overwrite.")
+    client = session.client(PAGE_S)
+    mirror = _choose_one(client, bucket, mirror_id)
+    if not mirror["enabled"]:
+        raise Failure("The mirror is switched off. `dynamo mirror add` switches it on.")
+    decision = "fetch" if fetch else "overwrite" if overwrite else None
+    if decision and (question := describe_decision(session, client, mirror, decision)):
+        confirm(question, yes)
+    elif decision:
+        decision = None
+        click.echo("The other side has nothing to decide on.", err=True)
+    answer = client.ask("POST", f"{path_of(mirror)}/resume", body={"decision": decision})
+    doing = {"fetch": "fetches these files", "overwrite": "gives these copies up"}
+    text = f"The mirror {doing.get(decision or '', 'looks at all files')} now."
+    session.print_or_say(answer, f"{text} `dynamo mirror wait` waits until it is done.")
 
 
 @command.command("verify")
 @click.argument("bucket")
 @click.argument("mirror_id", metavar="[ID]", default="")
+@click.option("--content", is_flag=True, help="Download all copies, and compare each byte.")
 @click.option("--repair", is_flag=True, help="Make the copies like their originals.")
 @with_yes
 @with_cluster
-def verify(session: Session, bucket: str, mirror_id: str, repair: bool, yes: bool) -> None:
+def verify(
+    session: Session, bucket: str, mirror_id: str, content: bool, repair: bool, yes: bool
+) -> None:
     """Compare a bucket with its mirrors, file by file, and list what differs.
 
     The exit status is 1 if anything still differs. A file that is just being copied may be listed.
+    A repair first shows how many copies it would overwrite and delete, and asks.
     """
-    client, counts = session.client(PAGE_S), Counter[str]()
-    mirrors = _choose(client, bucket, mirror_id)
+    client, tally = session.client(PAGE_S), Tally()
+    mirrors, depth = _choose(client, bucket, mirror_id), "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
             click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
-        if repair:
-            harm = "overwrites or deletes" if mirror["deletes"] else "overwrites"
-            confirm(f"A repair {harm} what others have stored in {mirror['url']}. Go on?", yes)
-        with Bar(session.timing, hidden=session.as_json) as bar:
-            for page in _verify_pages(client, mirror, repair):
-                counts["files"] += page["files"]
-                bar.show(f"{plural(counts['files'], 'file')} compared")
-                for each in page["differences"]:
-                    counts["mended" if each["mended"] else "left"] += 1
-                    told = {"mirror": mirror["id"], **each}
-                    click.echo(json.dumps(told) if session.as_json else _explain(each))
-    text = f"Compared {plural(counts['files'], 'file')}."
-    text += f" Mended {counts['mended']}." if counts["mended"] else ""
-    if counts["left"]:
-        advice = "" if repair else " --repair makes the copies like the files here."
-        raise Failure(f"{text} Not equal: {counts['left']}.{advice}")
-    click.echo(f"{text} All are equal.", err=True)
-
-
-def _verify_pages(client: NodeClient, mirror: Json, repair: bool) -> Iterator[Json]:
-    after = ""
-    while after is not None:
-        body = {"after": after, "repair": repair}
-        page = client.ask("POST", f"{_path(mirror)}/verify", body=body).json()
-        yield page
-        after = page["next"]
-
-
-def _explain(found: Json) -> str:
-    text = f"{found['key']} {_DIFFERENCES[found['difference']]}"
-    text += ": mended" if found["mended"] else f": {found['reason']}" if found["reason"] else ""
-    return printable(text)
+        if repair and (question := describe_repair(session, client, mirror)):
+            confirm(question, yes)
+        for page in compare(session, client, mirror, depth, repair=repair):
+            tally.add(page)
+            for each in page["differences"]:
+                told = {"mirror": mirror["id"], **each}
+                click.echo(json.dumps(told) if session.as_json else explain_difference(each))
+    text = tally.sum_up(has_read=content, has_repaired=repair)
+    if tally.left:
+        raise Failure(text)
+    click.echo(text, err=True)
 
 
 @command.command("wait")
@@ -206,6 +250,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     """Wait until the mirrors of a bucket, or of all, have nothing left to copy."""
     timing, client = session.timing, session.client()
     began = busy_at = timing.now()
+    has_looked = False
     with Bar(timing) as bar:
         while True:
             mirrors = [each for each in _choose(client, bucket, "") if each["enabled"]]
@@ -214,12 +259,28 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             why, now = next(filter(None, reasons), ""), timing.now()
             busy_at = now if why else busy_at
             if now - busy_at >= QUIET_S:
-                break
+                if has_looked or not [each for each in mirrors if _wake_if_due(client, each)]:
+                    break
+                has_looked, busy_at = True, timing.now()
             if why and now - began >= timeout:
                 raise Failure(f"Not all is copied after {span(now - began)}. {why}")
             bar.show(why)
             timing.sleep(POLL_S)
-    click.echo("All is copied." if mirrors else "All mirrors are switched off.", err=True)
+    lacking = sorted({thing for state in states.values() for thing in state.get("omissions", ())})
+    text = f"All is copied, but some copies lack {names(lacking)}." if lacking else "All is copied."
+    click.echo(printable(text) if mirrors else "All mirrors are switched off.", err=True)
+
+
+def _wake_if_due(client: NodeClient, mirror: Json) -> bool:
+    """Look at the first copies. If they need work, let the mirror look at all and return True."""
+    path = path_of(mirror)
+    # A node of release 0.3 cannot do this, and neither can a key that may not read the files.
+    answer = client.ask("POST", f"{path}/verify", body={"depth": "listing"}, accept=(400, 403))
+    differences = answer.json().get("differences", ())
+    if not any(each["due"] or each["held"] for each in differences):
+        return False
+    client.ask("POST", f"{path}/resume", body={})
+    return True
 
 
 def _waits_for(mirror: Json, state: Json | None) -> str:
@@ -227,11 +288,15 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
     name = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
         return printable(f"{name} does not run.")
-    if state["refused"] and state["waiting"] <= state["refused"] and not state["has_more"]:
-        files = f"{plural(state['refused'], 'file')}: {names(state['refused_keys'])}"
-        raise Failure(printable(f"{name} cannot copy {files}. {state['last_error']}"))
+    if state.get("held") and not state["failing_since_ms"]:
+        raise Failure(printable(f"{name} waits for you. {state['last_error']}"))
+    if has_only_refused(state):
+        count, examples = name_refused(state)
+        raise Failure(printable(f"{name} cannot copy {count}: {examples}. {state['last_error']}"))
     if state["state"] == "failing":
         return printable(f"{name} fails: {state['last_error']}")
+    if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
+        return printable(f"{name} compares both sides.")
     more = "at least " * state["has_more"] + plural(state["waiting"], "file")
     return "" if state["state"] == "current" else printable(f"{name} has {more} to copy.")
 
@@ -252,6 +317,14 @@ def _choose(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
     return wanted
 
 
+def _choose_one(client: NodeClient, bucket: str, mirror_id: str) -> Json:
+    mirrors = _choose(client, bucket, mirror_id)
+    if len(mirrors) > 1:
+        ids = printable(names([each["id"] for each in mirrors]))
+        raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
+    return mirrors[0]
+
+
 def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str], Json]:
     """Return the state of each mirror that is switched on, by its `_name`."""
     return {
@@ -266,7 +339,3 @@ def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str
 
 def _name(mirror: Json) -> tuple[str, str]:
     return mirror["bucket"], mirror["delivery"]
-
-
-def _path(mirror: Json) -> str:
-    return f"/v1/buckets/{quoted(mirror['bucket'])}/mirrors/{quoted(mirror['id'])}"

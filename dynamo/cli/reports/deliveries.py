@@ -5,8 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from dynamo.cli.terminal import print_table, print_text
 from dynamo.cli.words import MISSING, names, number, plural, span
+from dynamo.core.delivery.deliveries import (
+    DeliveryStatus,
+    explain_holding,
+    offer_ways_out,
+    spoken_examples,
+)
 
 Json = Mapping[str, Any]
 
@@ -51,7 +59,11 @@ def _target(delivery: Json) -> str:
 
 def _row(delivery: Json, now: float) -> tuple[str, ...]:
     state = _STATES.get(delivery["state"]) or str(delivery["state"])
-    if delivery["failing_since_ms"]:
+    if delivery.get("held") and not delivery["failing_since_ms"]:
+        state = "stopped" if delivery["is_stopped"] else "holds files"
+    elif delivery["state"] == "sending" and has_only_refused(delivery):
+        state = "lacks files"
+    elif delivery["failing_since_ms"]:
         state += f" for {span(now - delivery['failing_since_ms'] / 1000)}"
     is_known = delivery["state"] not in ("unknown", "unserved")
     waiting = number(delivery["waiting"]) + "+" * delivery["has_more"]
@@ -65,10 +77,29 @@ def _row(delivery: Json, now: float) -> tuple[str, ...]:
     )
 
 
+def has_only_refused(delivery: Json) -> bool:
+    """Return True if some files wait, and all of them are refused."""
+    return 0 < delivery["waiting"] <= delivery["refused"] and not delivery["has_more"]
+
+
+def name_refused(delivery: Json) -> tuple[str, str]:
+    """Return the number of the refused files in words, and some of their names."""
+    count = "more than " * delivery.get("has_more_refused", False)
+    count += plural(delivery["refused"], "file")
+    return count, spoken_examples(delivery["refused_keys"], delivery["refused"])
+
+
 def _failures(delivery: Json) -> Iterator[str]:
-    if delivery["state"] == "failing":
+    if delivery.get("held"):
+        status = msgspec.convert(delivery, DeliveryStatus)
+        yield f"The {_target(delivery)} waits for you. {explain_holding(status)}"
+        yield offer_ways_out(status)
+    if delivery["failing_since_ms"]:
         verb = "waits" if delivery["is_unreadable"] else "fails"
         yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
     if delivery["refused"]:
-        files = f"{plural(delivery['refused'], 'file')} of {delivery['bucket']}"
-        yield f"The {_target(delivery)} refuses {files}: {names(delivery['refused_keys'])}."
+        count, examples = name_refused(delivery)
+        yield f"The {_target(delivery)} refuses {count} of {delivery['bucket']}: {examples}."
+    if lacking := delivery.get("omissions"):
+        bucket = delivery["bucket"]
+        yield f"Some copies of {bucket} in the {_target(delivery)} lack {names(lacking)}."

@@ -13,7 +13,7 @@ All chunks in memory share one `MemoryBudget`.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from random import Random
 from typing import Any, NamedTuple
 
@@ -132,9 +132,11 @@ class StreamedBody:
         """Return the next `size` bytes, fewer at the end."""
         found, left = [self._held[:size]], size - len(self._held[:size])
         self._held = self._held[size:]
-        while left and (piece := await anext(self.pieces, b"")):
-            found.append(piece[:left])
-            self._held, left = piece[left:], left - len(piece[:left])
+        # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
+        with suppress(StopAsyncIteration):
+            while left and (piece := await anext(self.pieces)):
+                found.append(piece[:left])
+                self._held, left = piece[left:], left - len(piece[:left])
         return b"".join(found)
 
 

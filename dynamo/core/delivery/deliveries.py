@@ -6,11 +6,14 @@ the changes of one bucket to one target.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Literal
 
 import msgspec
+
+from dynamo.core.phrases import NAMES_MAX, spoken_count, spoken_names
 
 Kind = Literal["webhook", "copy"]
 
@@ -20,8 +23,11 @@ PROGRESS_MARK = "\0delivery/"
 BEHIND_S = 10.0
 """A delivery that is further behind is of interest to all members."""
 
+KEYS_SHOWN = 5
+"""Files that the state of a delivery names as examples."""
+
 GAP_SHOWN_MS = 86_400_000
-"""The time for which a gap is of interest to all members."""
+"""The time for which a gap, or a loss of copies, is of interest to all members."""
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,10 +116,74 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The last time when the feed no longer had the position. All files that had changed were sent
     then, but the target may have missed deletes."""
 
+    has_more_refused: bool = False
+    """True if more files are refused than a mirror counts. Its audit finds them again."""
+
+    mirror: str = ""
+    """The id of the mirror, "" for a webhook."""
+
+    held: int = 0
+    """Files whose copies may be the last ones. The mirror leaves them until somebody decides. Its
+    state is `failing` meanwhile, even if `failing_since_ms` is 0."""
+
+    held_keys: tuple[str, ...] = ()
+    """The first few of these files."""
+
+    has_more_held: bool = False
+    """True if there may be more of them."""
+
+    is_stopped: bool = False
+    """True if this side has lost some of them. The mirror then replaces and deletes no copy."""
+
+    missed_ms: int = 0
+    """The last time when the other store lacked copies that it had got. They are sent again."""
+
+    omissions: tuple[str, ...] = ()
+    """The things that some copies lack, because the other store does not keep them."""
+
+    @property
+    def resume_command(self) -> str:
+        """The command that lets a mirror go on, without its decision."""
+        return f"dynamo mirror resume {shlex.quote(self.bucket)} {shlex.quote(self.mirror)}"
+
+
+def explain_holding(status: DeliveryStatus) -> str:
+    """Return what it means that a mirror holds files."""
+    files = "at least " * status.has_more_held + spoken_count(status.held, "file")
+    which = f"{files} of {status.bucket}: {spoken_examples(status.held_keys, status.held)}."
+    if status.is_stopped:
+        return (
+            f"The other side is ahead in {which} This side has lost what it once sent, as after a "
+            "restore from snapshots. The mirror replaces and deletes no copy now, but sends new "
+            "files."
+        )
+    return (
+        f"The other side has contents that this side does not know, in {which} The mirror leaves "
+        "them, because they may be the last copies. It goes on with all other files."
+    )
+
+
+def offer_ways_out(status: DeliveryStatus) -> str:
+    """Return a text with the two commands that end the holding."""
+    command = status.resume_command
+    return (
+        f"To bring these files here, run `{command} --fetch`. To give them up, run "
+        f"`{command} --overwrite`."
+    )
+
+
+def spoken_examples(names: Sequence[str], count: int) -> str:
+    """Return the first few of `count` names."""
+    if count <= NAMES_MAX:
+        return spoken_names(names)
+    shown = sorted(names)[: NAMES_MAX - 1]
+    return f"{', '.join(shown)} and {count - len(shown):,} others"
+
 
 def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:
     """Return True if somebody may have to look after a delivery."""
-    has_gap = bool(status.gap_ms) and now_ms - status.gap_ms < GAP_SHOWN_MS
+    gap_ms = max(status.gap_ms, status.missed_ms)
+    has_gap = bool(gap_ms) and now_ms - gap_ms < GAP_SHOWN_MS
     return status.state == "failing" or status.behind_s > BEHIND_S or status.refused > 0 or has_gap
 
 

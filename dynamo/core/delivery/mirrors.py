@@ -10,9 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from hashlib import blake2b
+from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
+from dynamo.core.delivery.last_copies import Deletes
 from dynamo.core.feed.listening import REPLICATION
 from dynamo.core.versions.bucket import ENTRY_MARK, Bucket, BucketProperties
 from dynamo.errors import BadRequest
@@ -22,6 +25,9 @@ REMOTE_MARK = ENTRY_MARK + "remote/"
 
 MIRRORS_MAX = 20
 """Mirrors of one bucket."""
+
+Decision = Literal["fetch", "overwrite"]
+"""The ways to go on if the other side is ahead: bring its files here, or give them up."""
 
 _REMOTE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _BUCKET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
@@ -68,11 +74,18 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     prefix: str = ""
     copies_deletes: bool = True
+
+    copies_markers: bool = False
+    """True if delete markers are copied although `copies_deletes` is False."""
+
     is_enabled: bool = True
+
     priority: int | None = None
+    """If several mirrors copy a file to the same place, that with the highest one decides."""
+
     role: str = ""
     arn: str = ""
-    """This and the two fields above have no effect. S3 clients expect to get them back."""
+    """This and the field above have no effect. S3 clients expect to get them back."""
 
     begun_ms: int = 0
     """The time at which the mirror began with all files, in milliseconds since the epoch."""
@@ -81,6 +94,30 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Names the bucket at the remote as it was found, "" if it was not found yet. If that bucket is
     lost, the mirror begins again."""
 
+    deletes_since_ms: int = 0
+    """The time since which deletes are copied as now. It is 0 if release 0.3 has made the rule."""
+
+    resumed_ms: int = 0
+    """The last time at which somebody has asked the mirror to look at all files."""
+
+    decision: Decision | None = None
+    decided_ms: int = 0
+    """`decision` holds for the copies that were there at this time, and may be the last ones."""
+
+    @property
+    def deletes(self) -> Deletes:
+        """The deletes that are copied."""
+        return "all" if self.copies_deletes else "markers" if self.copies_markers else "none"
+
+    def resumed(self, now_ms: int, decision: Decision | None = None) -> MirrorRule:
+        """Return the rule after somebody has asked the mirror to look at all files."""
+        rule = replace(self, resumed_ms=max(now_ms, self.resumed_ms + 1))
+        return replace(rule, decision=decision, decided_ms=rule.resumed_ms) if decision else rule
+
+    def with_deletes(self, deletes: Deletes) -> MirrorRule:
+        """Return the rule that copies these deletes."""
+        return replace(self, copies_deletes=deletes == "all", copies_markers=deletes == "markers")
+
     @property
     def route(self) -> tuple[str, str, str]:
         """The place and the prefix of the copies. Two mirrors of a bucket never have the same."""
@@ -88,8 +125,9 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def delivery_id(self, url: str) -> str:
         """Return the name of the mirror's progress. With a new one, all files are looked at."""
-        told = msgspec.json.encode([*self.route, url, self.copies_deletes, self.begun_ms])
-        return blake2b(told, digest_size=8).hexdigest()
+        told = [*self.route, url, self.copies_deletes, self.begun_ms]
+        told += ["markers"] if self.copies_markers else []
+        return blake2b(msgspec.json.encode(told), digest_size=8).hexdigest()
 
 
 _mirrors = msgspec.json.Decoder(list[MirrorRule])
@@ -112,13 +150,47 @@ def replace_mirrors(
         raise bad_mirror(f"A bucket has at most {MIRRORS_MAX} mirrors. Remove one first.")
     if min(len({m.id for m in wanted}), len({m.route for m in wanted})) < len(wanted):
         raise bad_mirror("Two mirrors have the same id, or copy the same files to the same place.")
-    running = {m.route: m for m in mirrors_of(properties) if m.is_enabled}
+    before = mirrors_of(properties)
+    known = {mirror.route: mirror for mirror in before}
     mirrors = []
     for mirror in wanted:
-        old = running.get(mirror.route)
-        begun_ms, site = (now_ms, mirror.site) if old is None else (old.begun_ms, old.site)
-        mirrors.append(msgspec.structs.replace(mirror, begun_ms=begun_ms, site=site))
+        old = known.get(mirror.route)
+        new = replace(mirror, begun_ms=now_ms, deletes_since_ms=now_ms)
+        if old is not None and old.is_enabled:
+            new = replace(new, begun_ms=old.begun_ms, site=old.site)
+        if old is not None and _sparing(old, before) == _sparing(mirror, wanted):
+            new = replace(new, deletes_since_ms=old.deletes_since_ms)
+        if old is not None and mirror.resumed_ms <= old.resumed_ms:
+            kept = ("resumed_ms", "decision", "decided_ms")
+            new = replace(new, **{name: getattr(old, name) for name in kept})
+        mirrors.append(new)
     return _documents(mirrors)
+
+
+def _sparing(mirror: MirrorRule, mirrors: Sequence[MirrorRule]) -> set[tuple[object, ...]]:
+    """Return all that keeps a mirror from copying deletes."""
+    return {
+        (each.prefix, each.deletes, _rank(each) > _rank(mirror))
+        for each in mirrors
+        if each.route[:2] == mirror.route[:2] and each.deletes != "all"
+        if each.is_enabled or each.route == mirror.route
+        if each.prefix.startswith(mirror.prefix) or mirror.prefix.startswith(each.prefix)
+    }
+
+
+def choose_rule(mirror: MirrorRule, mirrors: Sequence[MirrorRule], key: str) -> MirrorRule:
+    """Return the rule that decides on the deletes of a file which `mirror` copies."""
+    rivals = (
+        each
+        for each in mirrors
+        if each.route[:2] == mirror.route[:2] and each.is_enabled and key.startswith(each.prefix)
+    )
+    return max((mirror, *rivals), key=_rank)
+
+
+def _rank(mirror: MirrorRule) -> tuple[int, int]:
+    """Return the priority of a rule. Among equals, that which deletes least wins."""
+    return mirror.priority or 0, ("all", "markers", "none").index(mirror.deletes)
 
 
 def note_site(
@@ -131,7 +203,7 @@ def note_site(
     """
     before = mirrors_of(properties)
     after = [
-        msgspec.structs.replace(
+        replace(
             old, site=site, begun_ms=max(now_ms, old.begun_ms + 1) if old.site else old.begun_ms
         )
         if old.route[:2] == place and old.site != site

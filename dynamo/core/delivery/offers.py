@@ -17,6 +17,8 @@ import msgspec
 
 from dynamo.core.retention.tags import TAGS
 from dynamo.core.versions.documents import Document, Documents, join_documents, text_of
+from dynamo.core.versions.file_versions import is_delete_marker
+from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import LOCKS, REMOVED, Record, Version
 
 RESOURCE = "dynamo-mirror"
@@ -52,6 +54,9 @@ class Greeting(msgspec.Struct, frozen=True, kw_only=True):
     has_mirrors: bool
     """True if the bucket is copied to other stores itself, so that changes may come back."""
 
+    now_ms: int = 0
+    """The time there. It is 0 from release 0.3, which replaces copies without asking."""
+
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The state of a record. `Version` explains the fields that have no text here."""
@@ -82,7 +87,15 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The key of a content that is encrypted under the sender's key. The receiver uses its own."""
 
     over: int | None = None
-    """The stamp of a newer state that the offer is to replace all the same."""
+    """The stamp of a state that the offer is to replace, even if that is newer."""
+
+    is_forced: bool = False
+    """True if that state is to be replaced even if it seems to be the same."""
+
+    is_careful: bool = False
+    """True if any other version is replaced only as `needs_asking` allows."""
+
+    unasked_after_ms: int | None = None
 
 
 class Offers(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,8 +112,9 @@ class Offers(msgspec.Struct, frozen=True, kw_only=True):
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """The answer to an offer."""
 
-    verdict: Literal["has", "stored", "wants", "newer", "refused"]
-    """`wants`: the offer would be taken, but its content is missing, or this is a trial."""
+    verdict: Literal["has", "stored", "wants", "asks", "newer", "refused"]
+    """`wants`: the offer would be taken, but its content is missing, or this is a trial. `asks`: it
+    would replace a version that the sender has to name."""
 
     stamp: int = 0
     has_file: bool = False
@@ -108,6 +122,14 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
 
     is_yours: bool = False
     """True if that state has come from the same sender."""
+
+    etag: str = ""
+    is_marker: bool = False
+    arrived_ms: int = 0
+    """The time at which that state was stored there."""
+
+    has_other_notes: bool = False
+    """True if it has other tags or locks than the offer."""
 
     upload_id: str = ""
     lacking: tuple[int, ...] = ()
@@ -144,6 +166,8 @@ def judge(held: Version | None, offer: Offer, sender: str) -> Step:
     if held is None:
         return "replace"
     mine, its = _rank(held), (offer.stamp, offer.etag, offer.is_deleted)
+    if offer.is_forced and offer.over == held.stamp:
+        return "replace"
     if mine == its:
         return "nothing" if join_documents(held.notes, offer.notes) == held.notes else "join notes"
     if mine < its:
@@ -152,6 +176,36 @@ def judge(held: Version | None, offer: Offer, sender: str) -> Step:
     if is_same or (held.deleted and offer.is_deleted):
         return "nothing"
     return "replace" if offer.over == held.stamp else "keep newer"
+
+
+def needs_asking(held: Version, offer: Offer, sender: str, *, has_mirrors: bool) -> bool:
+    """Return True if the sender has to decide whether its offer replaces a live version."""
+    if not offer.is_careful or offer.over == held.stamp:
+        return False
+    if offer.unasked_after_ms is None:
+        return True
+    return arrived_ms(held) < offer.unasked_after_ms if is_from(held, sender) else not has_mirrors
+
+
+def describe_held(held: Version, offer: Offer, sender: str) -> Reply:
+    """Return the reply `has` with all that the receiver tells about its state."""
+    names = {TAGS, *(note.name for note in offer.notes)}
+    return Reply(
+        "has",
+        held.stamp,
+        not held.deleted,
+        is_from(held, sender),
+        etag=held.etag,
+        is_marker=is_delete_marker(held),
+        arrived_ms=arrived_ms(held),
+        has_other_notes=not held.deleted
+        and any(text_of(held.notes, name) != text_of(offer.notes, name) for name in names),
+    )
+
+
+def arrived_ms(held: Version) -> int:
+    """Return the time at which a mirror or a client has stored a version here."""
+    return wall_ms_of(next((note.stamp for note in held.notes if note.name == COPIED), held.stamp))
 
 
 def stamp_for(held: Version | None, offer: Offer) -> int:

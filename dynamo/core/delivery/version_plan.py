@@ -6,14 +6,14 @@ that names its original. Delete markers have no metadata, so one is as good as a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 MARKER = "marker"
 """Stands for the label of a delete marker."""
 
 FOREIGN = ""
-"""Stands for the label of a version that no mirror has made. It is never deleted."""
+"""Stands for the label of a version that has to stay, such as one that no mirror has made."""
 
 
 class VersionPlan(NamedTuple):
@@ -24,6 +24,31 @@ class VersionPlan(NamedTuple):
 
     removed: list[int]
     """The positions of the versions there to delete afterwards."""
+
+
+def fit_markers(here: Sequence[str], there: Sequence[str], *, has_tried: bool) -> list[str]:
+    """Return `here` without the delete markers that the other store has not kept.
+
+    Some stores keep no marker that hides nothing: one below all versions, or on top of another.
+    `has_tried` is True if they have also been sent those that lie on top.
+    """
+    runs_there, fitted = dict(_runs(there)), list[str]()
+    for at, (above, count) in enumerate(_runs(here)):
+        kept = runs_there.get(above) if above is not None or has_tried else None
+        fitted += [MARKER] * (count if kept is None else min(count, max(kept, at > 0)))
+        fitted += [] if above is None else [above]
+    return fitted
+
+
+def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
+    """Yield each label and the number of markers directly below it. None stands for the top."""
+    count = 0
+    for label in (*labels, None):
+        if label == MARKER:
+            count += 1
+        else:
+            yield label, count
+            count = 0
 
 
 def plan_versions(

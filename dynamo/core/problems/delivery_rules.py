@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from dynamo.core.delivery.deliveries import DeliveryStatus
+from dynamo.core.delivery.deliveries import DeliveryStatus, explain_holding, spoken_examples
 from dynamo.core.phrases import spoken_count, spoken_names, spoken_time
 from dynamo.core.problems.snapshot import Problem, Remedy, Severity, Snapshot
 
@@ -19,7 +19,7 @@ BEHIND_S = 300.0
 """Seconds for which a change must have waited at a target that works."""
 
 GAP_S = 86400.0
-"""Seconds for which a gap in the feed is reported."""
+"""Seconds for which a gap in the feed, or a loss of copies, is reported."""
 
 REFUSED_FEW = 3
 """If a target has refused more files than these, and taken none since, it fails as a whole."""
@@ -49,7 +49,10 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
         return seen.now - time_ms / 1000
 
     def fails(delivery: DeliveryStatus) -> bool:
-        return _is(delivery, "failing") and age_s(delivery.failing_since_ms) >= FAILS_S
+        since_ms = delivery.failing_since_ms
+        return _is(delivery, "failing") and since_ms > 0 and age_s(since_ms) >= FAILS_S
+
+    yield from (_holds(delivery) for delivery in seen.deliveries if delivery.held)
 
     rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Callable[[Statuses], Words]]] = {
         "fails": (lambda d: fails(d) and not d.is_unreadable, _fails),
@@ -58,6 +61,7 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
         "refuses": (lambda d: d.refused > 0 and not fails(d), _refuses),
         "behind": (lambda d: _is(d, "sending") and d.behind_s >= BEHIND_S, _behind),
         "gap": (lambda d: d.gap_ms > 0 and age_s(d.gap_ms) < GAP_S, _gap),
+        "lost_copies": (lambda d: d.missed_ms > 0 and age_s(d.missed_ms) < GAP_S, _lost_copies),
     }
     for code, (applies, describe) in rules.items():
         by_target: dict[tuple[str, str], list[DeliveryStatus]] = {}
@@ -78,6 +82,33 @@ def _is(delivery: DeliveryStatus, state: str) -> bool:
     return delivery.state == state and not only_refused
 
 
+def _holds(delivery: DeliveryStatus) -> Problem:
+    target, command = delivery.title or delivery.target, delivery.resume_command
+    what = "has stopped" if delivery.is_stopped else "holds back files"
+    return Problem(
+        "mirror_stopped" if delivery.is_stopped else "mirror_holds",
+        "bad" if delivery.is_stopped else "warn",
+        f"{target} {delivery.bucket} {delivery.mirror}",
+        f"The mirror of {delivery.bucket} to {target} {what}, because the other side is ahead.",
+        explain_holding(delivery),
+        (
+            Remedy(
+                "Bring these files here. No content is lost on that side.", f"{command} --fetch"
+            ),
+            Remedy("Or give them up. It shows how many, and asks.", f"{command} --overwrite"),
+        ),
+    )
+
+
+def _lost_copies(found: Statuses) -> Words:
+    means = f"Copies of files of {_buckets(found)} were missing there. They are sent again."
+    remedy = (
+        "Find out what has deleted them, such as a lifecycle rule or a lost disk. Then `dynamo "
+        "mirror verify` shows if all are back, and `dynamo mirror resume` ends this warning."
+    )
+    return "has lost copies", means, remedy
+
+
 def _fails(found: Statuses) -> Words:
     last = max(found, key=lambda delivery: delivery.last_error_ms)
     means = f"{last.last_error} {_waiting(found)} They are sent when it works again."
@@ -96,10 +127,13 @@ def _unserved(found: Statuses) -> Words:
 
 
 def _refuses(found: Statuses) -> Words:
-    files = spoken_count(sum(delivery.refused for delivery in found), "file")
-    examples = spoken_names(f"{d.bucket}/{key}" for d in found for key in d.refused_keys)
+    count = sum(delivery.refused for delivery in found)
+    files = "more than " * any(d.has_more_refused for d in found) + spoken_count(count, "file")
+    examples = spoken_examples([f"{d.bucket}/{k}" for d in found for k in d.refused_keys], count)
     means = f"It lacks {files}: {examples}. {found[0].last_error} All others are sent."
     remedy = "Look for the reason in its log. The files are tried again until it takes them."
+    if found[0].kind == "copy":
+        remedy = "Mend the cause. `dynamo mirror resume BUCKET` then tries all of them at once."
     return "refuses some files", means, remedy
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 import attrs
@@ -11,15 +11,19 @@ from twisted.internet.defer import DeferredLock
 
 from dynamo.coordinator.coordinator import Coordinator
 from dynamo.coordinator.secrets.encryption import default_key
-from dynamo.core.delivery.mirrors import MirrorRule, note_site
-from dynamo.core.delivery.offers import BODY_BYTES_MAX, RESOURCE, Greeting
-from dynamo.core.feed.changes import Change
+from dynamo.core.delivery.findings import Findings
+from dynamo.core.delivery.last_copies import Caution, Copy
+from dynamo.core.delivery.mirrors import MirrorRule, choose_rule, mirrors_of, note_site
+from dynamo.core.delivery.offers import RESOURCE, Greeting
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import versioning_of
 from dynamo.delivery.copying.bucket_setup import greet, make_bucket, offers_versions
+from dynamo.delivery.copying.fetching import Fetcher
 from dynamo.delivery.copying.matching import Labels, Matching
+from dynamo.delivery.copying.memory import MirrorMemory
 from dynamo.delivery.copying.offering import Offering
 from dynamo.delivery.copying.originals import Mismatch, Originals, Task, Wanted
+from dynamo.delivery.copying.reading_back import ContentCheck, time_in
 from dynamo.delivery.copying.receiving import site_of
 from dynamo.delivery.copying.remote_bucket import RemoteBucket, StoreRefused, xml_in
 from dynamo.delivery.copying.uploading import Uploader
@@ -31,6 +35,9 @@ BATCH_MAX = 50
 
 RECHECK_S = 30.0
 """Seconds for which a mirror relies on what it has learned about the other bucket."""
+
+SENDER_CHARS = 6
+"""Characters of a bucket's site by which labels name it."""
 
 OTHER_STORE = "s3"
 """Stands for the site of a bucket in a store of another kind, which tells none."""
@@ -44,6 +51,11 @@ class Abilities:
 
     site: str
     has_versions: bool
+
+    now_ms: int
+    offset_ms: int
+    """The time there at the moment of the look, and by how much that clock is ahead."""
+
     greeting: Greeting | None = None
     """None unless the bucket takes the offers of this mirror."""
 
@@ -56,12 +68,16 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
     answer = await greet(target, RESOURCE)
     if answer is None:
         return None
+    here_ms = target.wall_ms()
+    now_ms = time_in(answer, b"date") or here_ms
     try:
         greeting = _greeting.decode(answer.body)
     except (msgspec.MsgspecError, ValueError):
         xml_in(answer)
         has_versions = await offers_versions(target, source)
-        return Abilities(site=OTHER_STORE, has_versions=has_versions)
+        return Abilities(
+            site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - here_ms
+        )
     wants_versions = bool(versioning_of(source.properties))
     can_merge = greeting.keeps_latest and greeting.is_owner
     if greeting.has_mirrors and not can_merge:
@@ -74,8 +90,11 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
         default_key(source) is not None
     )
     takes_offers = can_merge and (greeting.has_mirrors or not does_more)
+    now_ms = greeting.now_ms if takes_offers and greeting.now_ms else now_ms
     return Abilities(
         site=greeting.site[:32],
+        now_ms=now_ms,
+        offset_ms=now_ms - here_ms,
         has_versions=has_versions,
         greeting=greeting if takes_offers else None,
     )
@@ -119,12 +138,17 @@ async def prepare(
 
 @attrs.define(eq=False)
 class Copier:
-    """Sends the changes of a bucket for one of its mirrors. This is a `ChangeSender`."""
+    """Copies and compares the files of a bucket for one of its mirrors."""
 
     coordinator: Coordinator
     bucket: Bucket
     mirror: MirrorRule
     target: RemoteBucket
+    memory: MirrorMemory
+
+    keep_s: float
+    """The time for which the bucket keeps its tombstones."""
+
     _uploader: Uploader = attrs.field(
         default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
     )
@@ -134,51 +158,90 @@ class Copier:
     _looking: DeferredLock = attrs.field(factory=DeferredLock)
 
     @property
-    def address(self) -> str:
-        """Return where the files go."""
-        return f"{self.target.remote.url}/{self.mirror.bucket}"
-
-    @property
     def batch_max(self) -> int:
-        """Return the most changes that `send` takes."""
+        """Return the most files that are best copied together."""
         return BATCH_MAX if self._abilities and self._abilities.greeting else 1
 
     @property
-    def alone_above(self) -> int:
-        """Return the size of the largest file that is sent together with others."""
-        return BODY_BYTES_MAX
+    def omissions(self) -> set[str]:
+        """Return the things that this copier had to leave out of some copies."""
+        return self._uploader.habits.omissions
 
-    def is_wanted(self, change: Change) -> bool:
-        """Return True, because even after a delete older versions may have to be copied."""
-        return True
+    def copies_versions(self, abilities: Abilities) -> bool:
+        """Return True if both buckets keep versions."""
+        return abilities.has_versions and bool(versioning_of(self.bucket.properties))
 
-    async def check(self) -> None:
-        """Raise `DeliveryFailed` if the other bucket cannot be used. Notice if it was lost."""
-        await self.find_abilities()
+    async def make_caution(self, findings: Findings) -> Caution:
+        """Return what decides whether a copy is replaced, apart from the rules for deletes."""
+        abilities, now_ms = await self.find_abilities(), self.coordinator.writer.wall_ms()
+        has_tombstones = self.bucket.properties.conflicts == "latest"
+        # In a mixed cluster, labels do not name their senders.
+        is_sure = has_tombstones and findings.foreign_after_ms is not None
+        return Caution(
+            spots=findings.spots,
+            foreign_after_ms=findings.foreign_after_ms,
+            drops_labels=abilities.greeting is None and findings.keeps_labels is False,
+            offset_ms=abilities.offset_ms,
+            remembered_after_ms=now_ms - int(self.keep_s * 900) if is_sure else None,
+            caught_up_ms=findings.caught_up_ms,
+            is_two_way=abilities.greeting is not None and abilities.greeting.has_mirrors,
+            is_stopped=findings.is_stopped,
+        )
 
-    async def send(self, changes: Sequence[Change]) -> None:
-        """Return when the copies of these files are like their originals are now."""
-        files = [Wanted(change.key, change.time_ms, change.version) for change in changes]
-        for mismatch in (await self.copy(files, "follow")).values():
-            if mismatch.difference == "failed":
-                raise DeliveryFailed(mismatch.reason)
-
-    async def copy(self, files: Sequence[Wanted], task: Task) -> dict[str, Mismatch]:
+    async def copy(
+        self,
+        files: Sequence[Wanted],
+        task: Task,
+        caution: Caution,
+        contents: ContentCheck | None = None,
+        note_sent: Callable[[str], Awaitable[None]] | None = None,
+    ) -> dict[str, Mismatch]:
         """Do a task for some files, and return those whose copies differed."""
-        abilities = await self.find_abilities()
-        originals, deletes = Originals(self.coordinator, self.bucket), self.mirror.copies_deletes
-        way: Offering | Matching
-        if abilities.greeting is None:
-            versions = abilities.has_versions and bool(versioning_of(self.bucket.properties))
-            way = Matching(originals, self._uploader, self._labels, versions, deletes, task)
-        else:
-            site = site_of(self.coordinator, self.bucket)
-            way = Offering(originals, self.target, site, abilities.greeting, deletes, task)
-        try:
-            return await way.copy(files)
-        except DeliveryFailed:
-            self._recheck_at = 0.0
-            raise
+        abilities, rules = await self.find_abilities(), mirrors_of(self.bucket.properties)
+        by_rule: dict[MirrorRule, list[Wanted]] = {}
+        for wanted in files:
+            by_rule.setdefault(choose_rule(self.mirror, rules, wanted.key), []).append(wanted)
+        found: dict[str, Mismatch] = {}
+        for rule, some in by_rule.items():
+            # Without versioning, a delete is all that a marker would be.
+            is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
+            since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
+            own = attrs.evolve(
+                caution, deletes="all" if is_plain else rule.deletes, deletes_since_ms=since_ms
+            )
+            originals = self._originals(own, sends=task in ("follow", "repair"))
+            way: Offering | Matching
+            if abilities.greeting is None:
+                tools = originals, self._uploader, self._labels, self.copies_versions(abilities)
+                way = Matching(*tools, own, task, contents, note_sent)
+            else:
+                site = site_of(self.coordinator, self.bucket)
+                way = Offering(
+                    originals, self.target, site, abilities.greeting, own, task, contents
+                )
+            try:
+                found |= await way.copy(some)
+            except DeliveryFailed:
+                self._recheck_at = 0.0
+                raise
+        return found
+
+    async def fetch(self, key: str, copies: Sequence[Copy], caution: Caution) -> None:
+        """Bring copies of a file here. Raise `DynamoError` unless all have arrived."""
+        fetcher = Fetcher(self._originals(caution, sends=True), self._uploader, caution)
+        await fetcher.fetch(key, copies)
+
+    def _originals(self, caution: Caution, *, sends: bool) -> Originals:
+        site = site_of(self.coordinator, self.bucket)
+        has_caught_up = caution.caught_up_ms >= caution.deletes_since_ms
+        return Originals(
+            self.coordinator,
+            self.bucket,
+            announce=self.memory.announce if sends else None,
+            # Release 0.3 would not recognize such labels.
+            sender=site[:SENDER_CHARS] if caution.foreign_after_ms is not None else "",
+            reported_after_ms=caution.caught_up_ms if has_caught_up else None,
+        )
 
     async def find_abilities(self) -> Abilities:
         """Return what the other bucket can do. Raise `DeliveryFailed` if it cannot be used."""
@@ -189,6 +252,8 @@ class Copier:
             now = self.target.clock.seconds()
             if self._abilities is None or now >= self._recheck_at or bucket != self.bucket:
                 self._recheck_at, self.bucket = 0.0, bucket
+                same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
+                self.mirror = next(same, self.mirror)
                 try:
                     self._abilities = await prepare(
                         self.coordinator, bucket, self.mirror.remote, self.target

@@ -8,18 +8,26 @@ that the copy is still the same. And afterwards the original is read again.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 import attrs
 
 from dynamo.coordinator.bodies.unfinished_uploads import gather
 from dynamo.coordinator.secrets.encryption import key_kind
-from dynamo.core.delivery.version_plan import FOREIGN, MARKER, plan_versions
+from dynamo.core.delivery.last_copies import Caution, Copy, Known
+from dynamo.core.delivery.version_plan import (
+    FOREIGN,
+    MARKER,
+    VersionPlan,
+    fit_markers,
+    plan_versions,
+)
 from dynamo.core.retention.tags import TAGS, tags_of
 from dynamo.core.versions.file_versions import NULL, is_delete_marker
-from dynamo.delivery.copying.labels import is_copy_of, label_in, label_of
+from dynamo.delivery.copying.labels import is_copy_of, label_in, label_of, list_omissions, sender_in
 from dynamo.delivery.copying.originals import (
+    NO_RECORD,
     VERSIONS_MAX,
     Difference,
     Mismatch,
@@ -27,13 +35,19 @@ from dynamo.delivery.copying.originals import (
     Originals,
     Task,
     Wanted,
+    explain_failure,
+    explain_ruling,
+    join_mismatches,
 )
+from dynamo.delivery.copying.reading_back import ContentCheck, describe_head, describe_listed
 from dynamo.delivery.copying.remote_bucket import (
+    Headers,
     Listed,
     RemoteBucket,
     StoreRefused,
 )
 from dynamo.delivery.copying.uploading import Uploader
+from dynamo.delivery.exchange import TargetAnswer
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.errors import DynamoError
 
@@ -51,8 +65,14 @@ CUSTOMER_KEY = (
     "store can take such a file."
 )
 
-Labels = dict[tuple[str, str], str]
-"""The labels of copies, by the key and the id that they have in the other store."""
+_FLAWED = "flawed"
+"""Stands for the label of a copy that a repair replaces."""
+
+Labels = dict[tuple[str, str], tuple[str, str]]
+"""The labels and the senders of copies, by the key and the id that they have in the other store."""
+
+Outcome = tuple[Mismatch | None, bool]
+"""The way in which a copy has differed, and True if nothing is left to do."""
 
 
 @attrs.define(eq=False)
@@ -65,8 +85,19 @@ class Matching:
     copies_versions: bool
     """True if both buckets keep versions. Otherwise only the current one is copied."""
 
-    copies_deletes: bool
+    caution: Caution
     task: Task
+    contents: ContentCheck | None = None
+
+    note_sent: Callable[[str], Awaitable[None]] | None = None
+    """Is called with the key of each copy that was sent with a label."""
+
+    _sizes: dict[str, int] = attrs.field(factory=dict)
+    """The size of the version of each file that was sent last."""
+
+    @property
+    def _is_trial(self) -> bool:
+        return self.task in ("audit", "compare")
 
     @property
     def _target(self) -> RemoteBucket:
@@ -80,32 +111,33 @@ class Matching:
         return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
 
     async def _copy_one(self, wanted: Wanted) -> Mismatch | None:
-        first: Difference | None = None
+        first: Mismatch | None = None
         try:
             if why := await self.uploader.prober.explain_name(wanted.key):
-                return Mismatch("failed", reason=why) if await self._is_there(wanted) else None
-            for _ in range(ROUNDS_MAX):
+                if await self._is_there(wanted):
+                    raise DeliveryFailed(why)
+                return None
+            for tries in range(ROUNDS_MAX):
                 match = self._match_versions if self.copies_versions else self._match_current
-                difference, is_done = await match(wanted)
-                first = first or difference
-                if is_done or self.task == "compare":
-                    return first and Mismatch(first, is_mended=self.task != "compare")
+                found, is_done = await match(wanted, tries)
+                if self._is_trial:
+                    return found
+                if is_done and found is not None and not found.is_due:
+                    return join_mismatches(first, found)
+                first = first or (found and found._replace(is_mended=True, is_due=False))
+                if is_done:
+                    return first
+            raise DeliveryFailed("The file or its copy has changed each time it was sent.")
         except DynamoError as error:
             if isinstance(error, DeliveryFailed) and error.is_down:
                 raise
-            return Mismatch("failed", reason=str(error))
-        return Mismatch("failed", reason="The file or its copy has changed each time it was sent.")
+            return explain_failure(error, self._sizes.get(wanted.key, 0))
 
     async def _is_there(self, wanted: Wanted) -> bool:
-        return await self._read_current(wanted) is not None
+        return _current_of(await self.originals.read(wanted)) is not None
 
-    async def _read_current(self, wanted: Wanted) -> Original | None:
-        """Return the current version of a file, or None."""
-        live = [state for state in await self.originals.read(wanted) if not state.version.deleted]
-        return live[-1] if live and not is_delete_marker(live[-1].version) else None
-
-    async def _match_current(self, wanted: Wanted) -> tuple[Difference | None, bool]:
-        """Make the copy like the current version. Return how it differed, and True if it is now."""
+    async def _match_current(self, wanted: Wanted, tries: int) -> Outcome:
+        """Make the copy like the current version. `tries` counts the rounds before this one."""
         key, ask = wanted.key, self._target.ask
         head = await self._target.head(key)
         has_copy, is_folder = head.status != 404, key.endswith("/")
@@ -113,19 +145,27 @@ class Matching:
             # Some stores answer for each folder that has files, and fail conditions because of it.
             listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
             has_copy = any(each.key == key for each in listed)
-        original = await self._read_current(wanted)
-        if original is None:
+        states = await self.originals.read(wanted)
+        original = _current_of(states)
+        found: Mismatch | None = Mismatch("missing", is_due=True)
+        if original is None and not self._is_trial:
             await self.uploader.give_up(key)
-            if not (has_copy and self.copies_deletes):
-                return None, True
-        elif has_copy and is_copy_of(original, head):
-            return await self._match_tags(original, {}), True
-        elif key_kind(original.version) == "customer":
+        if original is None and not has_copy:
+            return None, True
+        if original is not None and has_copy and is_copy_of(original, head):
+            found = await self._look_closer(original, "", head)
+            if found is None or self._is_trial or tries:
+                return found or await self._match_tags(original, {}), True
+        elif has_copy:
+            copy = describe_head(head, self.originals.sender)
+            ruling, risk = self.caution.rule(key, copy, _known_of(states, original))
+            found = explain_ruling(ruling, risk, copy, "different" if original else "extra")
+            if not found.is_due:
+                return found, True
+        if original is not None and key_kind(original.version) == "customer":
             raise DeliveryFailed(CUSTOMER_KEY)
-        difference: Difference = "different" if has_copy else "missing"
-        difference = "extra" if original is None else difference
-        if self.task == "compare":
-            return difference, False
+        if self._is_trial:
+            return found, False
         etag = head.headers.get(b"etag", b"*")
         condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
         condition = {} if is_folder else condition
@@ -133,43 +173,117 @@ class Matching:
             if original is None:
                 await self.uploader.as_far_as_known(partial(ask, "DELETE", key), condition)
             elif not (loaded := await self.originals.load(original)).version.deleted:
-                await self.uploader.put(self.originals, loaded, condition, is_labelled=False)
+                await self._put(loaded, condition)
         except StoreRefused as error:
             if error.store_code == "NoSuchKey" or error.status in (409, 412):
-                return difference, False
+                return found, False
             raise
-        return difference, _summary(await self._read_current(wanted)) == _summary(original)
+        is_same = _summary(_current_of(await self.originals.read(wanted))) == _summary(original)
+        # A repair looks at what it has sent.
+        return found, is_same and not (self.task == "repair" and original and not tries)
 
-    async def _match_versions(self, wanted: Wanted) -> tuple[Difference | None, bool]:
-        """Make the versions there like those here. The result is that of `_match_current`."""
+    async def _put(self, original: Original, condition: Headers) -> TargetAnswer:
+        self._sizes[original.key] = original.version.size
+        answer = await self.uploader.put(self.originals, original, condition)
+        if self.note_sent is not None:
+            await self.note_sent(original.key)
+        return answer
+
+    async def _look_closer(
+        self, original: Original, id_there: str, head: TargetAnswer | None = None
+    ) -> Mismatch | None:
+        """Return how the copy of a version differs from it, if somebody verifies the mirror."""
+        if self.task not in ("compare", "repair"):
+            return None
+        if self.contents is not None and (why := await self.contents.explain(original, id_there)):
+            return Mismatch("different", reason=why)
+        head = head or await self._target.head(original.key, id_there)
+        if not is_copy_of(original, head):
+            return Mismatch("different", reason="It has another size.")
+        if names := list_omissions(original, head):
+            return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
+        return None
+
+    async def _match_versions(self, wanted: Wanted, tries: int) -> Outcome:
+        """Make the versions there like those here, as `_match_current` does with one."""
         key, there = wanted.key, await self._list_versions(wanted.key)
         if await self._shows_no_history(wanted, there):
-            return await self._match_current(wanted)  # Each try would add all versions again.
-        labels = [await self._label_there(each) for each in there]
-        live = [state for state in await self.originals.read(wanted) if not state.version.deleted]
+            return await self._match_current(wanted, tries)  # Or each try would add all again.
+        copies = [await self._describe(each) for each in there]
+        states = await self.originals.read(wanted)
+        live = [state for state in states if not state.version.deleted]
         here = [state for state in live if key_kind(state.version) != "customer"]
         by_label = {_label(state): state for state in here}
+        labels, left = self._sort_out(key, copies, states)
+        is_unknown = left is not None and not states and not self.caution.is_repair
+        if left is not None and (left.is_held or (is_unknown and FOREIGN in labels)):
+            return left, True
+        flaw: Mismatch | None = None
+        for at, label in enumerate(labels):
+            if label != MARKER and label in by_label:
+                found = await self._look_closer(by_label[label], there[at].id)
+                flaw = flaw or found
+                if found is not None and not (tries or self._is_trial):
+                    labels[at] = _FLAWED
         plan = plan_versions(
-            [_label(state) for state in here],
+            fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_trial),
             labels,
-            copies_deletes=self.copies_deletes,
-            fills_past=self.task != "follow",
+            copies_deletes=self.caution.deletes != "none",
+            fills_past=self.task in ("compare", "repair"),
         )
-        if not (plan.added or plan.removed):
-            changed = [
-                await self._match_tags(by_label[label], {"versionId": each.id})
-                for each, label in zip(there, labels, strict=True)
-                if label in by_label and label != MARKER
-            ]
-            if len(here) < len(live):
-                raise DeliveryFailed(CUSTOMER_KEY)
-            return next(filter(None, changed), None), True
-        if self.task != "compare":
-            for label in plan.added:
-                await self._add_version(key, None if label == MARKER else by_label[label])
-            for at in plan.removed:
-                await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
-        return "different" if here and there else "missing" if here else "extra", False
+        if plan.added or plan.removed:
+            if not self._is_trial:
+                await self._carry_out(key, plan, by_label, there)
+            difference: Difference = "different" if there else "missing"
+            found = flaw or Mismatch(difference if here else "extra", is_due=True)
+            return join_mismatches(left, found) if self._is_trial else found, False
+        for each, label in zip(there, labels, strict=True):
+            if label in by_label and label != MARKER:
+                changed = await self._match_tags(by_label[label], {"versionId": each.id})
+                flaw = flaw or changed
+        if len(here) < len(live):
+            raise DeliveryFailed(CUSTOMER_KEY)
+        return join_mismatches(left, flaw) if flaw else left, True
+
+    def _sort_out(
+        self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
+    ) -> tuple[list[str], Mismatch | None]:
+        """Return the labels of a file's copies for a plan, and what is wrong with those that stay.
+
+        A version that is to stay although this side lacks it counts as `FOREIGN`.
+        """
+        known = {state.id: state.known for state in states}
+        alive = {_label(state) for state in states if not state.version.deleted}
+        caution, labels, left = self.caution, list[str](), None
+        for at, (label, copy) in enumerate(copies):
+            if label == MARKER or label in alive:
+                labels.append(label)
+                continue
+            here = known.get(copy.id, NO_RECORD) if label else NO_RECORD
+            # Even if the version `null` was replaced, this one is only deleted.
+            ruling, risk = caution.rule(key, copy, here._replace(etag=None))
+            if ruling == "go" and label:
+                labels.append(label)
+                continue
+            labels.append(FOREIGN)
+            found = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
+            if risk == "foreign" and states and at == len(copies) - 1:
+                found = found._replace(difference="newer", is_held=True)  # It would be hidden.
+            if risk and at + 1 < len(copies) and copies[at + 1][0] == MARKER:
+                found = found._replace(at_risk=(copy, copies[at + 1][1]))
+            left = join_mismatches(left, found)
+        return labels, left
+
+    async def _carry_out(
+        self, key: str, plan: VersionPlan, by_label: dict[str, Original], there: Sequence[Listed]
+    ) -> None:
+        for label in plan.added:
+            if label == MARKER:
+                await self._target.ask("DELETE", key)
+            elif not await self._add_version(by_label[label]):
+                return  # The plan is outdated, and might delete what it has not added again.
+        for at in plan.removed:
+            await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
 
     async def _shows_no_history(self, wanted: Wanted, there: Sequence[Listed]) -> bool:
         """Return True if the store will not list the versions of a file. It has listed `there`.
@@ -188,16 +302,15 @@ class Matching:
         # Another sender may have stored the first version since the listing.
         return has_any and not await self._list_versions(key)
 
-    async def _add_version(self, key: str, original: Original | None) -> None:
-        """Put a version on top of those there. None stands for a delete marker."""
-        if original is None:
-            await self._target.ask("DELETE", key)
-            return
+    async def _add_version(self, original: Original) -> bool:
+        """Put a version on top of those there. Return False if it is gone here."""
         loaded = await self.originals.load(original)
-        if not loaded.version.deleted and _label(loaded) == _label(original):
-            answer = await self.uploader.put(self.originals, loaded, {}, is_labelled=True)
-            version_id = answer.headers.get(b"x-amz-version-id", b"").decode("latin-1")
-            self._remember(key, version_id, label_of(loaded))
+        if loaded.version.deleted or _label(loaded) != _label(original):
+            return False
+        answer = await self._put(loaded, {})
+        version_id = answer.headers.get(b"x-amz-version-id", b"").decode("latin-1")
+        self._remember(loaded.key, version_id, (label_of(loaded), loaded.sender))
+        return True
 
     async def _list_versions(self, key: str) -> list[Listed]:
         """Return the versions of a file there, the oldest first."""
@@ -217,35 +330,49 @@ class Matching:
         found.reverse()
         return sorted(found, key=lambda each: (each.is_latest, each.modified))
 
-    async def _label_there(self, copy: Listed) -> str:
-        if copy.is_marker:
-            return MARKER
-        label = self.labels.get((copy.key, copy.id))
+    async def _describe(self, listed: Listed) -> tuple[str, Copy]:
+        """Return the label of a version there, and all that is known of it."""
+        if listed.is_marker:
+            return MARKER, describe_listed(listed, ("", ""), "")
+        label = self.labels.get((listed.key, listed.id))
         if label is None:
-            head = await self._target.ask("HEAD", copy.key, {"versionId": copy.id})
-            label = label_in(head)
-            label = FOREIGN if label == MARKER else label
-            self._remember(copy.key, copy.id, label)
-        return label
+            head = await self._target.ask("HEAD", listed.key, {"versionId": listed.id})
+            label = (FOREIGN, "") if label_in(head) == MARKER else (label_in(head), sender_in(head))
+            self._remember(listed.key, listed.id, label)
+        return label[0], describe_listed(listed, label, self.originals.sender)
 
-    def _remember(self, key: str, version_id: str, label: str) -> None:
+    def _remember(self, key: str, version_id: str, label: tuple[str, str]) -> None:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
             if len(self.labels) >= LABELS_MAX:
                 del self.labels[next(iter(self.labels))]
             self.labels[key, version_id] = label
 
-    async def _match_tags(self, original: Original, query: dict[str, str]) -> Difference | None:
-        """Give a copy the tags of its original. Return "different" if it had others."""
+    async def _match_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:
+        """Give a copy the tags of its original. Return how it differed."""
         note = next((note for note in original.version.notes if note.name == TAGS), None)
         # A label names the version, so such a copy has got the first tags with its content.
-        if self.task == "follow" and query and (note is None or not note.stamp):
+        is_first = bool(query) and (note is None or not note.stamp)
+        if self.task == "audit" or (self.task == "follow" and is_first):
             return None
-        tags = tags_of(original.version)
-        if await self.uploader.read_tags(original.key, query) in (None, tags):
-            return None
-        if self.task != "compare":
-            await self.uploader.write_tags(original.key, query, tags)
-        return "different"
+        tags, writes = tags_of(original.version), not self._is_trial
+        found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
+        if found == "lacking" and self.task != "follow":
+            return Mismatch("partial", reason="The other store, or the key, takes no such tags.")
+        if found == "different":
+            return Mismatch("different", reason="It has other tags.", is_due=True)
+        return None
+
+
+def _current_of(states: Sequence[Original]) -> Original | None:
+    """Return the current version of a file, or None."""
+    live = [state for state in states if not state.version.deleted]
+    return live[-1] if live and not is_delete_marker(live[-1].version) else None
+
+
+def _known_of(states: Sequence[Original], current: Original | None) -> Known:
+    """Return what all records of a file prove about the copy of its current version."""
+    known = max((s.known for s in states), key=lambda each: each.stamp or 0, default=NO_RECORD)
+    return known._replace(etag=None if current is None else current.version.etag)
 
 
 def _label(original: Original) -> str:

@@ -14,8 +14,10 @@ from dynamo.core.delivery.mirrors import MirrorRule, Remote, mirrors_of
 from dynamo.core.feed.changes import EVERYTHING
 from dynamo.core.versions.bucket import Bucket
 from dynamo.delivery.copying.copier import Abilities, Copier, prepare
+from dynamo.delivery.copying.memory import MirrorMemory
 from dynamo.delivery.copying.remote_bucket import RemoteBucket
 from dynamo.delivery.copying.remotes import Remotes
+from dynamo.delivery.copying.sending import MirrorSender
 from dynamo.delivery.outbound import Outbound
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.errors import Refused
@@ -36,6 +38,7 @@ class Mirrors:
 
     coordinator: Coordinator
     outbound: Outbound
+    keep_s: float
     remotes: Remotes = attrs.field(init=False)
     _copiers: dict[tuple[bytes, str, Remote], Copier] = attrs.field(factory=dict)
 
@@ -73,14 +76,16 @@ class Mirrors:
             created_ms=mirror.begun_ms,
             prefix=mirror.prefix,
             with_minor=True,
-            rules=blake2b(msgspec.msgpack.encode(remote), digest_size=8).hexdigest(),
+            rules=blake2b(
+                msgspec.msgpack.encode([remote, mirror.resumed_ms]), digest_size=8
+            ).hexdigest(),
         )
 
-    def make_sender(self, bucket: Bucket, delivery: Delivery) -> Copier:
-        """Return the copier of a delivery."""
+    def make_sender(self, bucket: Bucket, delivery: Delivery) -> MirrorSender:
+        """Return the sender of a delivery."""
         for mirror in mirrors_of(bucket.properties):
             if self.delivery_of(bucket, mirror).id == delivery.id:
-                return self.find_copier(bucket, mirror)
+                return MirrorSender(self.find_copier(bucket, mirror))
         raise DeliveryFailed("The mirror was changed.", is_down=True)
 
     def find_copier(self, bucket: Bucket, mirror: MirrorRule) -> Copier:
@@ -96,7 +101,11 @@ class Mirrors:
             if len(self._copiers) >= COPIERS_MAX:
                 del self._copiers[next(iter(self._copiers))]
             target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
-            self._copiers[name] = Copier(self.coordinator, bucket, mirror, target)
+            place = remote.url, mirror.bucket, mirror.prefix
+            memory = MirrorMemory(self.coordinator, bucket.name, place)
+            self._copiers[name] = Copier(
+                self.coordinator, bucket, mirror, target, memory, self.keep_s
+            )
         self._copiers[name].target.remote = remote
         return self._copiers[name]
 

@@ -34,8 +34,9 @@ from dynamo.core.delivery.offers import (
     Offer,
     Offers,
     Reply,
-    is_from,
+    describe_held,
     judge,
+    needs_asking,
     notes_for,
     stamp_for,
 )
@@ -50,7 +51,7 @@ from dynamo.core.retention.object_lock import (
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.documents import Document, Documents, join_documents
 from dynamo.core.versions.file_versions import DELETE_MARKER, NULL, record_key, versioning_of
-from dynamo.core.versions.record import LOCKS, Version
+from dynamo.core.versions.record import LOCKS, Context, Version
 from dynamo.core.versions.upload_names import list_key, make_upload_id, marker, split_marker
 from dynamo.errors import BucketFull, DynamoError, NotReady
 
@@ -72,8 +73,13 @@ def greet(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeti
         is_owner=is_owner,
         has_versions=bool(versioning_of(properties)),
         encrypts=default_key(bucket) is not None,
-        has_mirrors=any(mirror.is_enabled for mirror in mirrors_of(properties)),
+        has_mirrors=_has_mirrors(bucket),
+        now_ms=coordinator.writer.wall_ms(),
     )
+
+
+def _has_mirrors(bucket: Bucket) -> bool:
+    return any(mirror.is_enabled for mirror in mirrors_of(bucket.properties))
 
 
 @attrs.frozen
@@ -122,9 +128,7 @@ class Receiver:
         )
         held, site = next(iter(found.record.newest().versions), None), self.request.site
         step = judge(held, offer, site)
-        state = Reply("has")
-        if held is not None:
-            state = Reply("has", held.stamp, not held.deleted, is_from(held, site))
+        state = Reply("has") if held is None else describe_held(held, offer, site)
         if step == "nothing" or (offer.is_deleted and held is None and not offer.stamp):
             return state
         if step == "keep newer":
@@ -132,6 +136,9 @@ class Receiver:
         if self.request.is_trial:
             return replace(state, verdict="wants")
         if held is not None and not held.deleted:
+            has_mirrors = _has_mirrors(self.bucket)
+            if step == "replace" and needs_asking(held, offer, site, has_mirrors=has_mirrors):
+                return replace(state, verdict="asks")
             self._require_unlocked(held, offer, is_kept=step == "join notes")
             is_kept_by_put = versioning_of(self.bucket.properties) == "Enabled"
             if step == "replace" and (is_kept_by_put or offer.version_id != NULL):
@@ -145,7 +152,7 @@ class Receiver:
                 return replace(state, verdict="wants", upload_id=upload_id, lacking=lacking)
             await self._replace(held, offer, await self._join_pieces(offer, upload_id))
         elif offer.is_deleted or offer.body is not None:
-            await self._replace(held, offer, _body_of(offer.body or b""))
+            await self._replace(held, offer, body_of(offer.body or b""))
         else:
             return replace(state, verdict="wants")
         return replace(state, verdict="stored")
@@ -162,7 +169,7 @@ class Receiver:
 
     async def _join_notes(self, held: Version, offer: Offer, holders: tuple[str, ...]) -> None:
         notes = notes_for(offer, self.request.site, held.stamp, self._now())
-        body = StoredBody.of(held, holders) if held.chunks else _body_of(b"")
+        body = StoredBody.of(held, holders) if held.chunks else body_of(b"")
         await self._write(offer, body, lambda draft: held.change(draft.write, notes))
 
     async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:
@@ -195,20 +202,8 @@ class Receiver:
     async def _write(
         self, offer: Offer, body: ByteSource, finish: Callable[[Version], Version]
     ) -> None:
-        """Store a content, and the version that `finish` makes of its draft."""
-        coordinator, bucket = self.coordinator, self.bucket
-        key = record_key(offer.key, offer.version_id).encode()
-        terms, write = coordinator.terms(bucket, STRICT, "write"), coordinator.bodies.write_id(None)
-        upload = Upload(body=body, is_plain=True)
-        received = await coordinator.contents.receive(upload, bucket, key, terms, write)
-        try:
-            terms = coordinator.terms(bucket, STRICT, "write")
-            order = WriteOrder(bucket.bucket_id, key, finish(received.draft), None, terms)
-            await coordinator.writer.write(order)
-        except BaseException:
-            coordinator.bodies.discard(received)
-            raise
-        coordinator.contents.release_fallbacks(received, bucket, key, terms)
+        key, upload = record_key(offer.key, offer.version_id), Upload(body=body, is_plain=True)
+        await write_record(self.coordinator, self.bucket, key, upload, finish)
 
     async def _require_room(self, offer: Offer) -> None:
         limit, more = self.bucket.properties.max_bytes, len(offer.body or b"")
@@ -253,7 +248,7 @@ class Receiver:
         upload_id = await self._end_uploads(offer, sparing=unique)
         if not upload_id:
             upload_id = make_upload_id(coordinator.writer.wall_ms(), unique)
-            begun = Upload(body=_body_of(b""), is_plain=True)
+            begun = Upload(body=body_of(b""), is_plain=True)
             await coordinator.put(name, marker(offer.key, upload_id), begun, options=STRICT)
         parts = await find_parts(coordinator, name, offer.key, upload_id)
         there = {int(part.key.rpartition("/")[2]) for part in parts}
@@ -269,7 +264,7 @@ class Receiver:
             await remove_upload(coordinator, name, offer.key, upload_id)
             raise NotReady("The pieces of the file do not add up to its size. They are sent again.")
         if offer.part_list:
-            body = _body_of(offer.part_list)
+            body = body_of(offer.part_list)
             upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
             await coordinator.put(name, list_key(offer.key, upload_id), upload, options=STRICT)
         members = tuple(member.name for member in coordinator.view.ring.members)
@@ -280,11 +275,35 @@ class Receiver:
         return writer.hybrid.tick(writer.wall_ms())
 
 
+async def write_record(
+    coordinator: Coordinator,
+    bucket: Bucket,
+    record: str,
+    upload: Upload,
+    finish: Callable[[Version], Version],
+    context: Context | None = None,
+) -> None:
+    """Store a content in a record, as the version that `finish` makes of its draft."""
+    key = record.encode()
+    terms, write = coordinator.terms(bucket, STRICT, "write"), coordinator.bodies.write_id(None)
+    received = await coordinator.contents.receive(upload, bucket, key, terms, write)
+    try:
+        terms = coordinator.terms(bucket, STRICT, "write")
+        order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, terms)
+        await coordinator.writer.write(order)
+    except BaseException:
+        coordinator.bodies.discard(received)
+        raise
+    coordinator.contents.release_fallbacks(received, bucket, key, terms)
+
+
 def _digest(*texts: str) -> str:
     return blake2b(" ".join(texts).encode(), digest_size=8).hexdigest()
 
 
-def _body_of(data: bytes) -> ByteSource:
+def body_of(data: bytes) -> ByteSource:
+    """Return some bytes as the body of an upload."""
+
     async def pieces() -> AsyncIterator[bytes]:
         yield data
 

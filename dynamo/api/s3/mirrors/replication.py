@@ -17,6 +17,7 @@ from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.s3.xml import child_text, element, parse, refuse_others, require_only, xml_answer
 from dynamo.api.server.errors import Answer
+from dynamo.core.delivery.last_copies import Deletes
 from dynamo.core.delivery.mirrors import (
     MirrorRule,
     Remote,
@@ -74,10 +75,13 @@ def _read_rule(
     known = ("ID", "Priority", "Status", "Prefix", "Filter", "Destination", *switches)
     require_only(rule, *known, "SourceSelectionCriteria")
     for criteria in rule.findall("SourceSelectionCriteria"):
-        refuse_others(criteria, "ReplicaModifications")
-    for always in ("ExistingObjectReplication", "SourceSelectionCriteria/ReplicaModifications"):
-        if not _is_enabled(rule.find(always)):
-            raise _not_offered(f"A mirror copies all files, so {always} cannot be Disabled.")
+        # No version here counts as a replica, so either status of that switch is true.
+        require_only(criteria, "ReplicaModifications", "SseKmsEncryptedObjects")
+        _refuse_enabled(criteria, "SseKmsEncryptedObjects")
+        _is_enabled(criteria.find("ReplicaModifications"))
+    if not _is_enabled(rule.find("ExistingObjectReplication")):
+        why = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
+        raise _not_offered(why)
     priority, rule_id = child_text(rule, "Priority"), child_text(rule, "ID") or ""
     if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
         raise S3Error(400, "InvalidArgument", "The ID is too long, or the Priority is no number.")
@@ -88,12 +92,25 @@ def _read_rule(
         remote=remote,
         bucket=there,
         prefix=prefix,
-        copies_deletes=all(_is_enabled(rule.find(name)) for name in switches[:2]),
         is_enabled=_is_enabled(rule),
         priority=int(priority) if priority else None,
         role=role,
         arn=arn,
+    ).with_deletes(_read_deletes(rule))
+
+
+def _read_deletes(rule: Element) -> Deletes:
+    """Return the deletes that a rule asks for. `DeleteReplication` is an element of MinIO."""
+    markers, versions = (
+        (switch := rule.find(name)) is not None and _is_enabled(switch)
+        for name in ("DeleteMarkerReplication", "DeleteReplication")
     )
+    return "none" if not markers else "all" if versions else "markers"
+
+
+def _refuse_enabled(parent: Element, name: str) -> None:
+    if any(map(_is_enabled, parent.findall(name))):
+        raise _not_offered(f"{name} is not supported. Leave it out, or make it Disabled.")
 
 
 def _read_prefix(rule: Element) -> str:
@@ -114,7 +131,9 @@ def _read_destination(
     """Return the remote, the bucket there, and the ARN of that as the client has written it."""
     if destination is None:
         raise S3Error(400, "MalformedXML", "Each Rule needs a Destination.")
-    refuse_others(destination, "Bucket", "Account", "StorageClass")
+    refuse_others(destination, "Bucket", "Account", "StorageClass", "Metrics", "ReplicationTime")
+    for name in ("Metrics", "ReplicationTime"):
+        _refuse_enabled(destination, name)
     if child_text(destination, "StorageClass") not in (None, "STANDARD"):
         raise _not_offered("Copies have the storage class STANDARD.")
     arn = child_text(destination, "Bucket") or ""
@@ -152,7 +171,8 @@ def _rule_element(mirror: MirrorRule) -> str:
         element("Filter", None, element("Prefix", mirror.prefix) if mirror.prefix else ""),
         _status(mirror.is_enabled),
         element("Destination", None, element("Bucket", arn)),
-        element("DeleteMarkerReplication", None, _status(mirror.copies_deletes)),
+        element("DeleteMarkerReplication", None, _status(mirror.deletes != "none")),
+        element("DeleteReplication", None, _status(True)) if mirror.deletes == "all" else "",
     )
 
 

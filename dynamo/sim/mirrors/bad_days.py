@@ -1,0 +1,274 @@
+"""One run: clients write, sites are put back and emptied, and no mirror may lose a content.
+
+Each content is unique. The sites *owe* it from its acknowledgement until a client replaces or
+deletes it at a site that has it, or until a fault takes the only site that has it. The promises:
+
+- Each content that is owed is at one of the sites.
+- A mirror holds no file unless a site was put back or rebuilt, or the other was written to.
+- After `resume --fetch`, a mirror catches up, and has a copy of each file.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import Counter
+from collections.abc import Callable
+from hashlib import md5
+from random import Random
+
+import attrs
+
+from dynamo.sim.mirrors.sites import BUCKET, Site, TwoClusters, Violation
+from dynamo.sim.node_logs import Listener
+from dynamo.sim.world.tally import Tally
+
+KEYS = "abcd"
+FAULTS = 3
+"""Faults in one run."""
+
+_VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+_ENCRYPTION = (
+    b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>"
+    b"AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule>"
+    b"</ServerSideEncryptionConfiguration>"
+)
+
+
+@attrs.frozen
+class Setup:
+    """The kind of a run."""
+
+    size: int
+    """Nodes of the first site."""
+
+    way: str
+    """`offers`, `both ways`, or `labels` if the second site is treated as any S3 store."""
+
+    bucket: str
+    """`plain`, `versions` or `siblings`."""
+
+    def __str__(self) -> str:
+        return f"{self.size} nodes, {self.way}, {self.bucket}"
+
+
+class BadDays:
+    """The run of one seed. `say` gets a line for each step."""
+
+    def __init__(self, seed: int, say: Callable[[str], object] | None = None) -> None:
+        self.rng = rng = Random(f"{seed}:mirrors")
+        size, way = rng.choice((1, 1, 1, 3)), rng.choice(("offers", "labels") * 2 + ("both ways",))
+        # S3 shows only one sibling, and several nodes that are put back may make more.
+        kinds = ("plain", "plain", "versions") + ("siblings",) * (size == 1 and way != "both ways")
+        self.setup = Setup(size, way, rng.choice(kinds))
+        self.world = TwoClusters(seed, size)
+        self.here = Site(self.world, self.world.names[:-1])
+        self.there = Site(self.world, self.world.names[-1:])
+        self.happened = Counter[str]()
+        self._say = say or (lambda line: None)
+        self._owed: dict[str, tuple[str, str]] = {}
+        """The key and the text of each content, by its ETag."""
+        self._may_hold = False
+
+    def play(self) -> None:
+        """Play the run. Raise `Violation` if a promise is broken."""
+        tally = Tally()
+        # The garbage of killed nodes must not run while the log is read.
+        gc.disable()
+        try:
+            with Listener(self.world, tally):
+                self._play()
+        finally:
+            gc.enable()
+            if tally.violations:
+                raise Violation(tally.violations[0].text)
+
+    def _play(self) -> None:
+        here, there, rng = self.here, self.there, self.rng
+        self._note(str(self.setup))
+        for site in (here, there):
+            site.start()
+            self._make_bucket(site)
+        self._add_mirrors()
+        self._work()
+        self._take_snapshots(here)
+        self._take_snapshots(there)
+        faults = (self._put_back,) * 3 + (
+            self._empty,
+            self._rebuild,
+            self._restart,
+            self._fail_over,
+        )
+        for _ in range(FAULTS):
+            self._work()
+            self._check()
+            rng.choice(faults)()
+            if rng.random() < 0.3:
+                self._take_snapshots(here)
+        self._work()
+        self.world.run_for(2)
+        self._check()
+        self._fetch()
+        self._check()
+
+    def _note(self, text: str) -> None:
+        self._say(f"{self.world.schedule.now - self.world.began:7.2f} {text}")
+
+    def _make_bucket(self, site: Site) -> None:
+        if self.setup.bucket == "siblings" and site is self.here:
+            site.call("PUT", f"/v1/buckets/{BUCKET}", {})
+        else:
+            site.call("PUT", f"/v1/buckets/{BUCKET}", {"conflicts": "latest"})
+        if self.setup.bucket == "versions":
+            site.insist("PUT", f"/{BUCKET}?versioning", _VERSIONING)
+        if self.setup.way == "labels" and site is self.there:
+            # A bucket that encrypts more than its original takes no offers.
+            site.insist("PUT", f"/{BUCKET}?encryption", _ENCRYPTION)
+
+    def _mirrors(self) -> list[tuple[Site, Site]]:
+        pairs = [(self.here, self.there), (self.there, self.here)]
+        return pairs if self.setup.way == "both ways" else pairs[:1]
+
+    def _add_mirrors(self) -> None:
+        for source, target in self._mirrors():
+            source.mirror_to(target)
+
+    # Clients.
+
+    def _work(self) -> None:
+        for _ in range(self.rng.randrange(2, 7)):
+            self._change(self.rng.choice(self._mirrors())[0])
+            self.world.run_for(self.rng.choice((0.0, 0.05, 0.4)))
+
+    def _change(self, site: Site) -> None:
+        """Let a client write or delete a file."""
+        rng, has_versions = self.rng, self.setup.bucket == "versions"
+        key, dice = rng.choice(KEYS), rng.random()
+        versions = [each for each in site.list_versions(key) if each[0] == key]
+        self.happened["changes"] += 1
+        text, path = f"content {self.happened['changes']}", f"/{BUCKET}/{key}"
+        if has_versions and versions and dice < 0.2:
+            _, version_id, etag = rng.choice(versions)
+            self._release(lambda owed: owed == etag)
+            method, path = "DELETE", f"{path}?versionId={version_id}"
+        else:
+            method = "DELETE" if dice > 0.8 else "PUT"
+            if not has_versions:
+                self._release(lambda owed: self._is_replaced(owed, key, site, versions))
+        body = text.encode() if method == "PUT" else b""
+        answer = site.ask(method, path, body, at=rng.choice(site.names))
+        self._note(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
+        if method == "PUT" and answer.status == 200:
+            self._owed[md5(body, usedforsecurity=False).hexdigest()] = key, f"{site.url} {text}"
+
+    def _is_replaced(
+        self, etag: str, key: str, site: Site, had: list[tuple[str, str, str]]
+    ) -> bool:
+        """Return True if a change of a file ends a content. The site `had` these versions."""
+        owed_key, text = self._owed[etag]
+        if owed_key != key or any(etag == each[2] for each in had):
+            return owed_key == key
+        # Where clients write at the target too, the later write wins.
+        is_from_other = not text.startswith(site.url)
+        return is_from_other and (site is self.there or self.setup.way == "both ways")
+
+    def _release(self, is_ended: Callable[[str], bool]) -> None:
+        self._owed = {etag: what for etag, what in self._owed.items() if not is_ended(etag)}
+
+    # Faults.
+
+    def _take_snapshots(self, site: Site) -> None:
+        """Copy the data directories one after the other, while clients go on."""
+        for name in site.names:
+            self._note(f"{name} is copied")
+            self.world.kill(name)
+            site.snapshots[name] = self.world.hosts[name].drive.snapshot()
+            site.start()
+            if len(site.names) > 1:
+                self._change(site)
+
+    def _lose(self, site: Site, what: str) -> None:
+        """Kill a site that is about to lose its data. Only the other one still owes anything."""
+        self._note(f"{site.names[0]} is {what}")
+        self.happened[f"sites {what}"] += 1
+        site.kill()
+        self.world.run_for(self.rng.choice((0.2, 1.0, 3.0)))
+        left = (self.there if site is self.here else self.here).etags()
+        self._release(lambda etag: etag not in left)
+
+    def _put_back(self) -> None:
+        site = self.rng.choice((self.here, self.here, self.here, self.there))
+        self._lose(site, "put back")
+        for name in site.names:
+            self.world.hosts[name].drive.roll_back(site.snapshots[name])
+        self._may_hold |= site is self.here or self.setup.way == "both ways"
+        site.start()
+
+    def _wipe(self, site: Site) -> None:
+        self._lose(site, "emptied")
+        for name in site.names:
+            self.world.hosts[name].drive.wipe()
+        site.start()
+        self._make_bucket(site)
+
+    def _empty(self) -> None:
+        self._wipe(self.there)
+        if self.setup.way == "both ways":
+            self.there.mirror_to(self.here)
+
+    def _rebuild(self) -> None:
+        self._wipe(self.here)
+        self._may_hold = True
+        self.here.mirror_to(self.there)
+
+    def _restart(self) -> None:
+        site = self.rng.choice((self.here, self.here, self.there))
+        self._note(f"{site.names[0]} is killed")
+        self.happened["kills"] += 1
+        self.world.kill(self.rng.choice(site.names))
+        site.start()
+
+    def _fail_over(self) -> None:
+        """Let clients write at the second site while the first one is down."""
+        self._note("the clients go to the second site")
+        self.happened["failovers"] += 1
+        self.here.kill()
+        self._may_hold |= self.setup.way != "both ways"
+        self.world.run_for(1)
+        for _ in range(2):
+            self._change(self.there)
+        self.here.start()
+
+    # Checks.
+
+    def _check(self) -> None:
+        # A mirror may move a content while the sites are asked.
+        present = self.here.etags() | self.there.etags() | self.here.etags()
+        for etag, (key, text) in self._owed.items():
+            if etag not in present:
+                raise Violation(f"The file {key} from {text} is at neither site.")
+        for source, _ in self._mirrors():
+            state = source.delivery()
+            self._note(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
+            if state["held"] and not self._may_hold:
+                raise Violation(f"The mirror holds files without a reason: {state['last_error']}")
+            self.happened["checks with held files"] += bool(state["held"])
+
+    def _fetch(self) -> None:
+        """Let the mirrors bring back what they hold, and catch up."""
+        sources = [source for source, _ in self._mirrors()]
+        for source in sources:
+            self._note(f"{source.names[0]} fetches")
+            source.ask_mirror("resume", {"decision": "fetch"})
+        found: list[object] = []
+
+        def has_caught_up() -> bool:
+            found[:] = [state for s in sources if (state := s.delivery())["state"] != "current"]
+            for source in () if found else sources:
+                differences = source.ask_mirror("verify", {"depth": "content"})["differences"]
+                found.extend(each for each in differences if each["difference"] != "extra")
+            return not found
+
+        try:
+            self.here.until(has_caught_up, "The mirror does not catch up")
+        except Violation as violation:
+            raise Violation(f"{violation} {found}") from None

@@ -1,0 +1,143 @@
+"""Two clusters in one simulated world, and what clients and operators do with each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.config import Config
+from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
+from dynamo.sim.world.disk import DriveSnapshot
+from dynamo.sim.world.reactor import Reactor
+from dynamo.sim.world.world import API_PORT, World
+from dynamo.wire.xml_tree import read_tree
+
+S3_PORT = 9001
+BUCKET = "box"
+
+PATIENCE_S = 60.0
+"""Seconds for which a cluster may be unable to answer."""
+
+
+class Violation(Exception):
+    """A promise of mirrors that a run has broken."""
+
+
+class TwoClusters(World):
+    """The first `size` machines form one cluster, and the last machine another."""
+
+    def __init__(self, seed: int, size: int) -> None:
+        self._last = f"n{size + 1}"
+        settings = {"listen": {"s3": S3_PORT}, "cluster": {"partitions": 16}}
+        super().__init__(seed, size + 1, settings=settings)
+
+    def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
+        config = super()._config(name, ip, weight)
+        seeds = config.cluster.seeds[: 0 if name == self._last else len(self.names) - 1]
+        return replace(config, cluster=replace(config.cluster, seeds=seeds))
+
+
+@attrs.define(eq=False)
+class Site:
+    """One of the clusters."""
+
+    world: World
+    names: list[str]
+    snapshots: dict[str, DriveSnapshot] = attrs.field(factory=dict)
+    _client: HttpClient = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        number = int(self.names[0][1:])
+        self._client = HttpClient(Reactor(self.world.client_machine(f"client{number}", number)))
+
+    @property
+    def url(self) -> str:
+        """The address of the S3 API."""
+        return f"http://{self.world.hosts[self.names[0]].machine.ip}:{S3_PORT}"
+
+    def start(self) -> None:
+        """Start the nodes that are down, and wait until all are ready."""
+        for name in self.names:
+            if self.world.hosts[name].node is None:
+                self.world.start(name)
+        self.until(self._is_ready, "The nodes do not become ready")
+
+    def _is_ready(self) -> bool:
+        asked = (self.ask("GET", "/readyz", at=name) for name in self.names)
+        is_whole = (
+            len(self.world.node(n).view.ring.members) == len(self.names) for n in self.names
+        )
+        return all(answer.status == 200 for answer in asked) and all(is_whole)
+
+    def kill(self) -> None:
+        """Kill all nodes."""
+        for name in self.names:
+            self.world.kill(name)
+
+    def until(self, is_done: Callable[[], bool], complaint: str) -> None:
+        """Let time pass until something is true. Raise `Violation` if that takes too long."""
+        end = self.world.schedule.now + PATIENCE_S
+        while not is_done():
+            if self.world.schedule.now > end:
+                raise Violation(f"{complaint} within {PATIENCE_S:g} s.")
+            self.world.run_for(0.3)
+
+    def ask(self, method: str, path: str, body: bytes = b"", *, at: str = "") -> Response:
+        """Send a request, to the S3 API if its path begins with the bucket."""
+        port = S3_PORT if path.startswith(f"/{BUCKET}") else API_PORT
+        headers = [(b"Content-Type", b"application/json")]
+        request = request_bytes(method.encode(), path.encode(), headers, body)
+        place, got = (self.world.hosts[at or self.names[0]].machine.ip, port), list[Response]()
+        self._client.ask(place, request, seconds=PATIENCE_S).addCallback(got.append)
+        self.world.schedule.run_while(lambda: not got, self.world.schedule.now + 2 * PATIENCE_S)
+        return self.ask(method, path, body, at=at) if got[0].stale else got[0]
+
+    def insist(self, method: str, path: str, body: bytes = b"") -> Response:
+        """Send a request until it succeeds, or finds nothing."""
+        end = self.world.schedule.now + PATIENCE_S
+        while not (200 <= (answer := self.ask(method, path, body)).status < 300):
+            if answer.status == 404:
+                break
+            if self.world.schedule.now > end:
+                raise Violation(f"{method} {path} fails: {answer.failed or answer.body.decode()}")
+            self.world.run_for(0.3)
+        return answer
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        """Return the JSON of a request that is sent until it succeeds."""
+        sent = b"" if body is None else msgspec.json.encode(body)
+        return msgspec.json.decode(self.insist(method, path, sent).body)
+
+    def list_versions(self, prefix: str = "") -> list[tuple[str, str, str]]:
+        """Return the key, the id and the ETag of all versions. Delete markers have no ETag."""
+        answer = self.insist("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
+        entries = (e for e in read_tree(answer.body) if e.tag in ("Version", "DeleteMarker"))
+        return [
+            (e.findtext("Key", ""), e.findtext("VersionId", ""), e.findtext("ETag", "").strip('"'))
+            for e in entries
+        ]
+
+    def etags(self) -> set[str]:
+        """Return the ETags of all contents."""
+        return {etag for _, _, etag in self.list_versions()}
+
+    def mirror_to(self, other: Site) -> None:
+        """Add the mirror of the bucket, or add it again."""
+        self.call("PUT", "/v1/remotes/other", {"url": other.url})
+        self.call("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})
+
+    def ask_mirror(self, verb: str, body: object) -> Any:
+        """Return the answer to `resume` or `verify`."""
+        (mirror,) = self.call("GET", "/v1/mirrors")["mirrors"]
+        return self.call("POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror['id']}/{verb}", body)
+
+    def delivery(self) -> Any:
+        """Return the state of the mirror."""
+        return next(
+            iter(self.call("GET", "/v1/deliveries")["deliveries"]), {"state": "", "held": 0}
+        )
