@@ -75,7 +75,7 @@ class Known(NamedTuple):
     """True if the feed has reported a delete without a stamp, and later than `deletes_since_ms`."""
 
 
-class BlindSpot(msgspec.Struct, frozen=True, array_like=True):
+class BlindSpot(msgspec.Struct, frozen=True):
     """A time in which this side has sent nothing, as far as it knows."""
 
     after_ms: int
@@ -122,7 +122,7 @@ class Caution:
     """That of `Findings`."""
 
     is_two_way: bool = False
-    """True if clients are meant to write there too. Since the mirror began, the later write wins."""
+    """True if clients are meant to write there too. The later write then wins."""
 
     is_stopped: bool = False
 

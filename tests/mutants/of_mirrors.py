@@ -1,0 +1,41 @@
+"""Mutants of mirrors: each leaves out one rule of docs/internals/mirrors.md.
+
+`tests.sim.test_mirrors` has a seed of `dynamo.sim.mirrors` that finds each.
+"""
+
+from __future__ import annotations
+
+from tests.mutants.patch import Edit, Mutant
+
+RULES = "dynamo.core.delivery.last_copies"
+
+MUTANTS = (
+    Mutant(
+        "mirror-has-no-blind-spots",
+        "A mirror replaces every copy of its own that is older than the original.",
+        (),
+        (Edit(f"{RULES}:Caution._weigh_ours", "0 < spot.after_ms < written_ms", "False"),),
+    ),
+    Mutant(
+        "mirror-overwrites-foreign-copies",
+        "A mirror replaces what clients have stored at the other site.",
+        (),
+        (
+            Edit(
+                f"{RULES}:Caution.rule", 'self.is_repair and risk == "foreign"', 'risk == "foreign"'
+            ),
+        ),
+    ),
+    Mutant(
+        "mirror-announces-nothing",
+        "A mirror does not note what it sends, so it takes its own copies for lost ones.",
+        (),
+        (
+            Edit(
+                "dynamo.delivery.copying.memory:MirrorMemory.announce",
+                'self._save("sent", until_ms)',
+                'self._save("sent", 1)',
+            ),
+        ),
+    ),
+)
