@@ -99,7 +99,7 @@ def _name_harm(overwritten: int, deleted: int) -> str:
 
 
 @attrs.define
-class Tally:
+class VerifiedSums:
     """The sums of a verification."""
 
     files: int = 0

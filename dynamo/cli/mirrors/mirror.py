@@ -12,7 +12,7 @@ import click
 
 from dynamo.cli.failure import NOT_THERE, Failure
 from dynamo.cli.mirrors.comparing import (
-    Tally,
+    VerifiedSums,
     compare,
     describe_decision,
     describe_repair,
@@ -222,7 +222,7 @@ def verify(
     The exit status is 1 if anything still differs. A file that is just being copied may be listed.
     A repair first shows how many copies it would overwrite and delete, and asks.
     """
-    client, tally = session.client(PAGE_S), Tally()
+    client, sums = session.client(PAGE_S), VerifiedSums()
     mirrors, depth = _choose(client, bucket, mirror_id), "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
@@ -230,12 +230,12 @@ def verify(
         if repair and (question := describe_repair(session, client, mirror)):
             confirm(question, yes)
         for page in compare(session, client, mirror, depth, repair=repair):
-            tally.add(page)
+            sums.add(page)
             for each in page["differences"]:
                 told = {"mirror": mirror["id"], **each}
                 click.echo(json.dumps(told) if session.as_json else explain_difference(each))
-    text = tally.sum_up(has_read=content, has_repaired=repair)
-    if tally.left:
+    text = sums.sum_up(has_read=content, has_repaired=repair)
+    if sums.left:
         raise Failure(text)
     click.echo(text, err=True)
 

@@ -1,4 +1,4 @@
-"""What a mirror has found out about the other bucket, and where its audit goes on.
+"""The findings of a mirror about the other bucket, and the place at which its audit goes on.
 
 An *audit* goes through the listings of both buckets, round after round. It notices copies that are
 missing, and copies that this side does not know (`dynamo.core.delivery.last_copies`).

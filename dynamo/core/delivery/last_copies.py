@@ -60,7 +60,7 @@ class Copy(NamedTuple):
 
 
 class Known(NamedTuple):
-    """What this side has in the place of a copy."""
+    """The state that this side has in the place of a copy."""
 
     stamp: int | None
     """That of the last write or delete. It is 0 if that has none, and None without any record."""

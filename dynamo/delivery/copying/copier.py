@@ -243,14 +243,15 @@ class Copier:
             reported_after_ms=caution.caught_up_ms if has_caught_up else None,
         )
 
-    async def find_abilities(self) -> Abilities:
+    async def find_abilities(self, *, is_fresh: bool = False) -> Abilities:
         """Return what the other bucket can do. Raise `DeliveryFailed` if it cannot be used."""
         async with self._looking:
             bucket = await self.coordinator.find_bucket(self.bucket.name)
             if bucket.bucket_id != self.bucket.bucket_id:
                 raise NotReady("The bucket was deleted and made again.")
             now = self.target.clock.seconds()
-            if self._abilities is None or now >= self._recheck_at or bucket != self.bucket:
+            is_old = is_fresh or now >= self._recheck_at
+            if self._abilities is None or is_old or bucket != self.bucket:
                 self._recheck_at, self.bucket = 0.0, bucket
                 same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
                 self.mirror = next(same, self.mirror)

@@ -1,4 +1,4 @@
-"""What a mirror remembers about its copies, in companion records of the bucket.
+"""The memory of a mirror about its copies, in companion records of the bucket.
 
 The records are named after the place of the copies, and stay when the mirror ends. So a mirror that
 is added again knows its old copies. They are put back with the files, and that is their purpose.

@@ -23,7 +23,7 @@ _DAY_MS = 86_400_000
 
 @attrs.define
 class Sides:
-    """What the two listings show of one name."""
+    """The entries of both listings for one name."""
 
     here: list[FileVersion] = attrs.field(factory=list)
     """The newest first."""
@@ -69,7 +69,7 @@ class Sides:
         return due > sum(not each.is_marker for each in self.there)
 
 
-class Page(NamedTuple):
+class PairedPage(NamedTuple):
     """The files that either side has in a range of names."""
 
     files: dict[str, Sides]
@@ -81,7 +81,7 @@ class Page(NamedTuple):
     """The name behind which the next page begins, None if this is the last."""
 
 
-async def read_page(copier: Copier, after: str) -> Page:
+async def read_page(copier: Copier, after: str) -> PairedPage:
     """Return the next files behind the name `after`."""
     abilities, prefix = await copier.find_abilities(), copier.mirror.prefix
     with_versions, target = copier.copies_versions(abilities), copier.target
@@ -114,7 +114,7 @@ async def read_page(copier: Copier, after: str) -> Page:
             files[copy.key].there.append(copy)
     keys = sorted(key for key in files if last is None or key <= last)
     named = {key: files[key] for key in keys if _is_name(key)}
-    return Page(named, [key for key in keys if key not in named], last)
+    return PairedPage(named, [key for key in keys if key not in named], last)
 
 
 def _is_name(key: str) -> bool:

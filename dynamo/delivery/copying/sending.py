@@ -8,6 +8,7 @@ from math import inf
 import attrs
 import msgspec
 from twisted.internet.defer import DeferredLock
+from twisted.internet.task import deferLater
 
 from dynamo.core.delivery.deliveries import (
     KEYS_SHOWN,
@@ -22,7 +23,7 @@ from dynamo.core.feed.changes import Change
 from dynamo.delivery.copying.copier import Abilities, Copier
 from dynamo.delivery.copying.labels import label_in
 from dynamo.delivery.copying.originals import Mismatch, Task, Wanted
-from dynamo.delivery.copying.pages import Page, read_page
+from dynamo.delivery.copying.pages import PairedPage, read_page
 from dynamo.delivery.targets import Audited, DeliveryFailed, FileFailure, FilesFailed
 from dynamo.errors import DynamoError
 from dynamo.log import make_logger
@@ -127,6 +128,10 @@ class MirrorSender:
                 self._findings = await copier.memory.load_findings()
             abilities = await copier.find_abilities()
             if not self._is_open:
+                if abilities.greeting is None:
+                    # Such a store tells whole seconds. All old copies must lie in an earlier one.
+                    await deferLater(copier.target.clock, 1.0)
+                    abilities = await copier.find_abilities(is_fresh=True)
                 # Whatever arrived there before `abilities` was announced before these two reads.
                 announced_ms = await copier.memory.load_announced_ms()
                 self._findings = await copier.memory.load_findings()
@@ -139,6 +144,10 @@ class MirrorSender:
     def _begin(self, abilities: Abilities, announced_ms: int) -> None:
         findings, mirror = self._findings, self.copier.mirror
         is_new = not announced_ms and bool(mirror.deletes_since_ms)
+        if is_new and abilities.greeting is not None and abilities.greeting.has_mirrors:
+            # What clients have written there since the mirror was added is no longer foreign.
+            added = BlindSpot(0, mirror.deletes_since_ms + abilities.offset_ms)
+            findings.spots, announced_ms = add_spot(findings.spots, added), 1
         if findings.foreign_after_ms is not None or is_new:
             findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, abilities.now_ms))
         self._begin_round()
@@ -283,7 +292,7 @@ class MirrorSender:
         return Audited(changes, ends_round=page.next is None, trouble=next(unfetched, ""))
 
     def _list_doubtful(
-        self, page: Page, caution: Caution, is_waiting: Callable[[str], bool]
+        self, page: PairedPage, caution: Caution, is_waiting: Callable[[str], bool]
     ) -> list[Wanted]:
         """Return the files of a page at which the audit has to look closer."""
         held, after = self._findings.held, self._findings.cursor
@@ -296,7 +305,7 @@ class MirrorSender:
         gone = (key for key in held if key not in page.files and key > after)
         return files + [Wanted(key) for key in gone if page.next is None or key <= page.next]
 
-    def _note_missed(self, page: Page, due: dict[str, Mismatch], now_ms: int) -> bool:
+    def _note_missed(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
         """Note it if the other store has lost copies. Return True if an old file is due."""
         old = [
             mismatch
@@ -308,7 +317,7 @@ class MirrorSender:
             self._findings.missed_ms = now_ms
         return bool(old)
 
-    def _plan_next(self, page: Page, caution: Caution, *, has_missed: bool) -> None:
+    def _plan_next(self, page: PairedPage, caution: Caution, *, has_missed: bool) -> None:
         findings, now = self._findings, self.copier.target.clock.seconds()
         self._awaited = max(0, self._awaited - 1)
         if has_missed and self._hurried_ms is not None:

@@ -8,7 +8,7 @@ from collections import Counter
 
 from dynamo.sim import node_logs
 from dynamo.sim.mirrors.bad_days import BadDays
-from dynamo.sim.mirrors.sites import Violation
+from dynamo.sim.mirrors.sites import BrokenPromise
 
 
 def main() -> int:
@@ -25,9 +25,9 @@ def main() -> int:
         days = BadDays(seed, say=None if given.seed is None else print)
         try:
             days.play()
-        except Violation as violation:
+        except BrokenPromise as broken:
             failed += 1
-            print(f"Seed {seed} ({days.setup}): {violation}", flush=True)
+            print(f"Seed {seed} ({days.setup}): {broken}", flush=True)
         happened += days.happened
     print(", ".join(f"{count} {what}" for what, count in sorted(happened.items())))
     print(f"{failed} of {len(seeds)} seeds have failed.")

@@ -18,13 +18,16 @@ from random import Random
 
 import attrs
 
-from dynamo.sim.mirrors.sites import BUCKET, Site, TwoClusters, Violation
+from dynamo.sim.mirrors.sites import BUCKET, BrokenPromise, MirrorSite, TwoClusters
 from dynamo.sim.node_logs import Listener
 from dynamo.sim.world.tally import Tally
 
 KEYS = "abcd"
 FAULTS = 3
 """Faults in one run."""
+
+SKEW_S = 0.2
+"""Seconds within which either of two sites' changes may count as the later one."""
 
 _VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 _ENCRYPTION = (
@@ -61,16 +64,18 @@ class BadDays:
         kinds = ("plain", "plain", "versions") + ("siblings",) * (size == 1 and way != "both ways")
         self.setup = Setup(size, way, rng.choice(kinds))
         self.world = TwoClusters(seed, size)
-        self.here = Site(self.world, self.world.names[:-1])
-        self.there = Site(self.world, self.world.names[-1:])
+        self.here = MirrorSite(self.world, self.world.names[:-1])
+        self.there = MirrorSite(self.world, self.world.names[-1:])
         self.happened = Counter[str]()
         self._say = say or (lambda line: None)
         self._owed: dict[str, tuple[str, str]] = {}
         """The key and the text of each content, by its ETag."""
+        self._changed: dict[str, tuple[MirrorSite, float]] = {}
+        """The site and the time of the last change of each file."""
         self._may_hold = False
 
     def play(self) -> None:
-        """Play the run. Raise `Violation` if a promise is broken."""
+        """Play the run. Raise `BrokenPromise` if a promise is broken."""
         tally = Tally()
         # The garbage of killed nodes must not run while the log is read.
         gc.disable()
@@ -80,7 +85,7 @@ class BadDays:
         finally:
             gc.enable()
             if tally.violations:
-                raise Violation(tally.violations[0].text)
+                raise BrokenPromise(tally.violations[0].text)
 
     def _play(self) -> None:
         here, there, rng = self.here, self.there, self.rng
@@ -113,7 +118,7 @@ class BadDays:
     def _note(self, text: str) -> None:
         self._say(f"{self.world.schedule.now - self.world.began:7.2f} {text}")
 
-    def _make_bucket(self, site: Site) -> None:
+    def _make_bucket(self, site: MirrorSite) -> None:
         if self.setup.bucket == "siblings" and site is self.here:
             site.call("PUT", f"/v1/buckets/{BUCKET}", {})
         else:
@@ -124,7 +129,7 @@ class BadDays:
             # A bucket that encrypts more than its original takes no offers.
             site.insist("PUT", f"/{BUCKET}?encryption", _ENCRYPTION)
 
-    def _mirrors(self) -> list[tuple[Site, Site]]:
+    def _mirrors(self) -> list[tuple[MirrorSite, MirrorSite]]:
         pairs = [(self.here, self.there), (self.there, self.here)]
         return pairs if self.setup.way == "both ways" else pairs[:1]
 
@@ -139,7 +144,7 @@ class BadDays:
             self._change(self.rng.choice(self._mirrors())[0])
             self.world.run_for(self.rng.choice((0.0, 0.05, 0.4)))
 
-    def _change(self, site: Site) -> None:
+    def _change(self, site: MirrorSite) -> None:
         """Let a client write or delete a file."""
         rng, has_versions = self.rng, self.setup.bucket == "versions"
         key, dice = rng.choice(KEYS), rng.random()
@@ -157,11 +162,15 @@ class BadDays:
         body = text.encode() if method == "PUT" else b""
         answer = site.ask(method, path, body, at=rng.choice(site.names))
         self._note(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
-        if method == "PUT" and answer.status == 200:
+        now, (last_site, last_at) = self.world.schedule.now, self._changed.get(key, (site, 0.0))
+        is_tie = last_site is not site and now - last_at < SKEW_S and not has_versions
+        if not is_tie:
+            self._changed[key] = site, now
+        if method == "PUT" and answer.status == 200 and not is_tie:
             self._owed[md5(body, usedforsecurity=False).hexdigest()] = key, f"{site.url} {text}"
 
     def _is_replaced(
-        self, etag: str, key: str, site: Site, had: list[tuple[str, str, str]]
+        self, etag: str, key: str, site: MirrorSite, had: list[tuple[str, str, str]]
     ) -> bool:
         """Return True if a change of a file ends a content. The site `had` these versions."""
         owed_key, text = self._owed[etag]
@@ -176,7 +185,7 @@ class BadDays:
 
     # Faults.
 
-    def _take_snapshots(self, site: Site) -> None:
+    def _take_snapshots(self, site: MirrorSite) -> None:
         """Copy the data directories one after the other, while clients go on."""
         for name in site.names:
             self._note(f"{name} is copied")
@@ -186,7 +195,7 @@ class BadDays:
             if len(site.names) > 1:
                 self._change(site)
 
-    def _lose(self, site: Site, what: str) -> None:
+    def _lose(self, site: MirrorSite, what: str) -> None:
         """Kill a site that is about to lose its data. Only the other one still owes anything."""
         self._note(f"{site.names[0]} is {what}")
         self.happened[f"sites {what}"] += 1
@@ -203,7 +212,7 @@ class BadDays:
         self._may_hold |= site is self.here or self.setup.way == "both ways"
         site.start()
 
-    def _wipe(self, site: Site) -> None:
+    def _wipe(self, site: MirrorSite) -> None:
         self._lose(site, "emptied")
         for name in site.names:
             self.world.hosts[name].drive.wipe()
@@ -245,12 +254,14 @@ class BadDays:
         present = self.here.etags() | self.there.etags() | self.here.etags()
         for etag, (key, text) in self._owed.items():
             if etag not in present:
-                raise Violation(f"The file {key} from {text} is at neither site.")
+                raise BrokenPromise(f"The file {key} from {text} is at neither site.")
         for source, _ in self._mirrors():
             state = source.delivery()
             self._note(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
             if state["held"] and not self._may_hold:
-                raise Violation(f"The mirror holds files without a reason: {state['last_error']}")
+                raise BrokenPromise(
+                    f"The mirror holds files without a reason: {state['last_error']}"
+                )
             self.happened["checks with held files"] += bool(state["held"])
 
     def _fetch(self) -> None:
@@ -270,5 +281,5 @@ class BadDays:
 
         try:
             self.here.until(has_caught_up, "The mirror does not catch up")
-        except Violation as violation:
-            raise Violation(f"{violation} {found}") from None
+        except BrokenPromise as broken:
+            raise BrokenPromise(f"{broken} {found}") from None

@@ -24,7 +24,7 @@ PATIENCE_S = 60.0
 """Seconds for which a cluster may be unable to answer."""
 
 
-class Violation(Exception):
+class BrokenPromise(Exception):
     """A promise of mirrors that a run has broken."""
 
 
@@ -43,8 +43,8 @@ class TwoClusters(World):
 
 
 @attrs.define(eq=False)
-class Site:
-    """One of the clusters."""
+class MirrorSite:
+    """A cluster, and its client."""
 
     world: World
     names: list[str]
@@ -80,11 +80,11 @@ class Site:
             self.world.kill(name)
 
     def until(self, is_done: Callable[[], bool], complaint: str) -> None:
-        """Let time pass until something is true. Raise `Violation` if that takes too long."""
+        """Let time pass until something is true. Raise `BrokenPromise` if that takes too long."""
         end = self.world.schedule.now + PATIENCE_S
         while not is_done():
             if self.world.schedule.now > end:
-                raise Violation(f"{complaint} within {PATIENCE_S:g} s.")
+                raise BrokenPromise(f"{complaint} within {PATIENCE_S:g} s.")
             self.world.run_for(0.3)
 
     def ask(self, method: str, path: str, body: bytes = b"", *, at: str = "") -> Response:
@@ -104,7 +104,9 @@ class Site:
             if answer.status == 404:
                 break
             if self.world.schedule.now > end:
-                raise Violation(f"{method} {path} fails: {answer.failed or answer.body.decode()}")
+                raise BrokenPromise(
+                    f"{method} {path} fails: {answer.failed or answer.body.decode()}"
+                )
             self.world.run_for(0.3)
         return answer
 
@@ -126,7 +128,7 @@ class Site:
         """Return the ETags of all contents."""
         return {etag for _, _, etag in self.list_versions()}
 
-    def mirror_to(self, other: Site) -> None:
+    def mirror_to(self, other: MirrorSite) -> None:
         """Add the mirror of the bucket, or add it again."""
         self.call("PUT", "/v1/remotes/other", {"url": other.url})
         self.call("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})

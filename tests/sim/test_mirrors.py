@@ -1,0 +1,33 @@
+"""Two simulated sites lose no content by a mirror's doing, and the runs would notice it."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.sim.mirrors.bad_days import BadDays
+from dynamo.sim.mirrors.sites import BrokenPromise
+from tests.mutants.of_mirrors import MUTANTS
+from tests.mutants.patch import applied
+
+FINDING = {
+    "mirror-has-no-blind-spots": (1, "is at neither site"),
+    "mirror-overwrites-foreign-copies": (1, "is at neither site"),
+    "mirror-announces-nothing": (4, "without a reason"),
+}
+"""For each mutant a seed that finds it, and words of the complaint."""
+
+
+@pytest.mark.parametrize(
+    "seed", [1, 2, 4, 19, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 50))]
+)
+def test_no_content_is_lost_on_bad_days(seed):
+    days = BadDays(seed)
+    days.play()
+    assert days.happened["changes"] >= 10
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_seed_finds_a_careless_mirror(mutant):
+    seed, words = FINDING[mutant.name]
+    with applied(mutant), pytest.raises(BrokenPromise, match=words):
+        BadDays(seed).play()
