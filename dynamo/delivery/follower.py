@@ -177,7 +177,7 @@ class Follower:
             told["last_error_ms"] = now_ms
         times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
         oldest_ms = max(min(times, default=now_ms), delivery.created_ms)
-        is_busy = bool(times) or not backlog.position
+        is_busy = bool(times) or not backlog.position or self._progress.has_more_refused
         status = DeliveryStatus(
             **name_delivery(self.record.bucket, delivery),
             state="failing" if told["failing_since_ms"] else "sending" if is_busy else "current",
@@ -363,6 +363,8 @@ class Follower:
         while not self._is_stopped:
             backlog, pause_s = self._backlog, AUDIT_LOOK_S
             has_caught_up = bool(backlog.position) and self._unread_ms is None
+            if self._progress.has_more_refused and len(backlog) < self._room_aside() // 2:
+                sender.hurry()
             is_due = self._clock.seconds() >= sender.audit_at
             if is_due and has_caught_up and backlog.unrefused < self._tools.share() // 2:
                 try:

@@ -93,6 +93,9 @@ class AuditingSender(ChangeSender, Protocol):
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
         """Do one step, or raise as `send` would. `is_waiting` tells if a file will be sent."""
 
+    def hurry(self) -> None:
+        """Begin a round of the audit at full speed, unless a quick one is under way."""
+
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
         """Return the state of the delivery with what only the sender knows."""
 

@@ -69,6 +69,9 @@ class _Resumption(msgspec.Struct, forbid_unknown_fields=True):
     """What becomes of the copies that may be the last ones, and are there now. "fetch" brings them
     here, and "overwrite" gives them up. With null they stay."""
 
+    verified: bool = False
+    """True after a verification without differences. The mirror forgets what copies have lacked."""
+
 
 class _Mirror(msgspec.Struct):
     """A mirror."""
@@ -229,7 +232,8 @@ class MirrorsApi:
     @describe("Mirrors", path=_ID, body=_Resumption, answers={200: _Mirror}, errors=(_NO_MIRROR,))
     async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
         """Let a mirror look at all files now, and decide on the copies that it holds."""
-        decision = (await read_json(request, _Resumption)).decision
+        wanted = await read_json(request, _Resumption)
+        decision = wanted.decision
         source, mirror = await self._find(bucket, mirror_id)
         _require_right(request, "GetObject", source, mirror.prefix)
         if decision == "fetch":
@@ -249,7 +253,8 @@ class MirrorsApi:
         def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
             if known is None:
                 raise Refused("no_such_mirror", "Somebody has ended the mirror just now.")
-            return known.resumed(now_ms, decision)
+            new = known.resumed(now_ms, decision)
+            return replace(new, verified_ms=new.resumed_ms) if wanted.verified else new
 
         return json_answer(_Mirror(**await self._change(source, mirror.route, edit)))
 

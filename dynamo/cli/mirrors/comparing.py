@@ -106,6 +106,7 @@ class VerifiedSums:
     mended: int = 0
     left: int = 0
     at_risk: int = 0
+    partial: int = 0
     kept: int = 0
     unread: int = 0
 
@@ -116,6 +117,7 @@ class VerifiedSums:
         self.mended += len(page["differences"]) - len(left)
         self.left += len(left)
         self.at_risk += sum(bool(each.get("risk")) for each in left)
+        self.partial += sum(each["difference"] == "partial" for each in left)
         self.kept += page.get("kept", 0)
         self.unread += page.get("unread", 0)
 
@@ -139,6 +141,8 @@ class VerifiedSums:
                 f"The other side may have the last copy of {number(self.at_risk)}. `dynamo mirror "
                 "resume` brings these here with --fetch, or gives them up with --overwrite."
             )
+        elif self.partial == self.left:
+            sentences.append("The contents are there. If the store takes the rest, use --repair.")
         elif not has_repaired:
             sentences.append("--repair makes the copies like the files here, and asks first.")
         return " ".join(sentences)

@@ -237,6 +237,10 @@ def verify(
     text = sums.sum_up(has_read=content, has_repaired=repair)
     if sums.left:
         raise Failure(text)
+    states = _read_states(client, mirrors)
+    for mirror in mirrors:
+        if states.get(_name(mirror), {}).get("omissions"):
+            client.ask("POST", f"{path_of(mirror)}/resume", body={"verified": True})
     click.echo(text, err=True)
 
 

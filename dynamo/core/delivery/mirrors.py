@@ -100,6 +100,9 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     resumed_ms: int = 0
     """The last time at which somebody has asked the mirror to look at all files."""
 
+    verified_ms: int = 0
+    """The last of these times at which a verification had just found all copies equal."""
+
     decision: Decision | None = None
     decided_ms: int = 0
     """`decision` holds for the copies that were there at this time, and may be the last ones."""
@@ -161,7 +164,7 @@ def replace_mirrors(
         if old is not None and _sparing(old, before) == _sparing(mirror, wanted):
             new = replace(new, deletes_since_ms=old.deletes_since_ms)
         if old is not None and mirror.resumed_ms <= old.resumed_ms:
-            kept = ("resumed_ms", "decision", "decided_ms")
+            kept = ("resumed_ms", "verified_ms", "decision", "decided_ms")
             new = replace(new, **{name: getattr(old, name) for name in kept})
         mirrors.append(new)
     return _documents(mirrors)

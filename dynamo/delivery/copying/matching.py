@@ -357,7 +357,9 @@ class Matching:
         tags, writes = tags_of(original.version), not self._is_trial
         found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
         if found == "lacking" and self.task != "follow":
-            return Mismatch("partial", reason="The other store, or the key, takes no such tags.")
+            return Mismatch(
+                "partial", reason="That store has no such tags, or the key may not use them."
+            )
         if found == "different":
             return Mismatch("different", reason="It has other tags.", is_due=True)
         return None

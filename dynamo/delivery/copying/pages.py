@@ -40,11 +40,11 @@ class Sides:
         own = [each.version for each in self.here if not each.is_delete_marker]
         current = own[0] if own and not self.here[0].is_delete_marker else None
         top = max(self.there, key=lambda each: (each.is_latest, each.modified), default=None)
+        if self._lacks_versions(caution, now_ms):
+            return True
         if top is None:
             return bool(own)
         if caution.spots and len(self.there) > len(self.here):
-            return True
-        if self._lacks_versions(caution, now_ms):
             return True
         if current is None:
             return not top.is_marker and (caution.deletes != "none" or bool(caution.spots))
@@ -61,12 +61,12 @@ class Sides:
 
     def _lacks_versions(self, caution: Caution, now_ms: int) -> bool:
         """Return True if versions are missing there that no lifecycle rule can have ended."""
-        if not self.there[0].id:
+        if self.there and not self.there[0].id:
             return False
-        oldest_ms = min(map(modified_ms, self.there)) - caution.offset_ms
-        since_ms = min(oldest_ms, now_ms - _DAY_MS)
-        due = sum(not v.is_delete_marker and wall_ms_of(v.stamp) >= since_ms for v in self.here)
-        return due > sum(not each.is_marker for each in self.there)
+        times = (modified_ms(each) - caution.offset_ms for each in self.there)
+        since_ms = min([*times, now_ms - _DAY_MS])
+        copied = [v for v in self.here if caution.deletes != "none" or not v.is_delete_marker]
+        return sum(wall_ms_of(each.stamp) >= since_ms for each in copied) > len(self.there)
 
 
 class PairedPage(NamedTuple):

@@ -51,6 +51,7 @@ from dynamo.core.retention.object_lock import (
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.documents import Document, Documents, join_documents
 from dynamo.core.versions.file_versions import DELETE_MARKER, NULL, record_key, versioning_of
+from dynamo.core.versions.history import RESTORED
 from dynamo.core.versions.record import LOCKS, Context, Version
 from dynamo.core.versions.upload_names import list_key, make_upload_id, marker, split_marker
 from dynamo.errors import BucketFull, DynamoError, NotReady
@@ -174,6 +175,7 @@ class Receiver:
 
     async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:
         stamp, meta = stamp_for(held, offer), dict(offer.meta)
+        meta.pop(RESTORED, None)  # These bytes have come anew, so they count for the size limit.
         notes = notes_for(offer, self.request.site, stamp, self._now())
         if not offer.is_deleted:
             await self._require_room(offer)

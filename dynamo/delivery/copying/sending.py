@@ -154,6 +154,9 @@ class MirrorSender:
         if findings.resumed_ms != mirror.resumed_ms:
             findings.resumed_ms, self._awaited = mirror.resumed_ms, inf
             findings.missed_ms = 0
+            if mirror.verified_ms == mirror.resumed_ms:
+                findings.omissions = ()
+                self.copier.omissions.clear()
             if mirror.decided_ms == mirror.resumed_ms:
                 findings.held, findings.has_more_held = {}, False
 
@@ -255,6 +258,11 @@ class MirrorSender:
                 await self._save()
 
     # The audit.
+
+    def hurry(self) -> None:
+        """Begin a round of the audit at full speed, unless a quick one is under way."""
+        if self._hurried_ms is None:
+            self._wants_round, self.audit_at = True, -inf
 
     def _begin_round(self) -> None:
         self._findings.cursor, self._is_clean, self._wants_round = "", True, False

@@ -70,8 +70,8 @@ class BadDays:
         self._say = say or (lambda line: None)
         self._owed: dict[str, tuple[str, str]] = {}
         """The key and the text of each content, by its ETag."""
-        self._changed: dict[str, tuple[MirrorSite, float]] = {}
-        """The site and the time of the last change of each file."""
+        self._changed: dict[tuple[MirrorSite, str], float] = {}
+        """The time of the last change of each file at each site."""
         self._may_hold = False
 
     def play(self) -> None:
@@ -162,10 +162,9 @@ class BadDays:
         body = text.encode() if method == "PUT" else b""
         answer = site.ask(method, path, body, at=rng.choice(site.names))
         self._note(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
-        now, (last_site, last_at) = self.world.schedule.now, self._changed.get(key, (site, 0.0))
-        is_tie = last_site is not site and now - last_at < SKEW_S and not has_versions
-        if not is_tie:
-            self._changed[key] = site, now
+        now, other = self.world.schedule.now, self.there if site is self.here else self.here
+        is_tie = now - self._changed.get((other, key), 0.0) < SKEW_S and not has_versions
+        self._changed[site, key] = now
         if method == "PUT" and answer.status == 200 and not is_tie:
             self._owed[md5(body, usedforsecurity=False).hexdigest()] = key, f"{site.url} {text}"
 
