@@ -61,6 +61,7 @@ class WebhookClient:
         self._pace = Pace(webhook.requests_at_once, webhook.timeout)
         self._waiting: deque[Deferred[Ticket]] = deque()
         self._pause: IDelayedCall | None = None
+        self._watch: IDelayedCall | None = None
         self._headers = {b"Content-Type": b"application/json", b"User-Agent": b"dynamo"}
         if token := webhook.token.encode():
             # A token with a space brings its own scheme, such as `Basic`.
@@ -73,6 +74,8 @@ class WebhookClient:
             signature = hmac.digest(secret, body, "sha256").hex().encode()
             headers = {**headers, b"X-Dynamo-Signature": b"sha256=" + signature}
         ticket, pace = await self._wait_for_turn(), self._pace
+        if self._watch is None:
+            self._watch = self._clock.callLater(pace.stuck_s, self._make_way)
         try:
             answer = await self.client.request(b"POST", path, headers, body, ahead=pace.most - 1)
             if answer.status in _OVERLOADED:
@@ -85,8 +88,22 @@ class WebhookClient:
             advice = "If the receiver needs longer, raise the webhook's `timeout`."
             raise DeliveryFailed(f"{error} {advice}") from None
         finally:
-            pace.end()
+            pace.end(ticket)
+            if pace.is_stuck(self._clock.seconds()):
+                self.client.close_idle()
+            if pace.is_idle and self._watch is not None:
+                self._watch.cancel()
+                self._watch = None
             self._give_turns_later()
+
+    def _make_way(self) -> None:
+        """Close idle connections while a request is stuck.
+
+        A receiver with one thread may serve one connection until it ends, and no other.
+        """
+        self._watch = self._clock.callLater(self._pace.stuck_s, self._make_way)
+        if self._pace.is_stuck(self._clock.seconds()):
+            self.client.close_idle()
 
     def _read_pause(self, answer: TargetAnswer) -> float:
         """Return the seconds that `Retry-After` asks for (RFC 9110 §10.2.3), or 0."""

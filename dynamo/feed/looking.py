@@ -114,7 +114,7 @@ class Looker:
             merged = merge_records([*sound.values()], latest=latest)
             equal = [name for name, records in sound.items() if records.has_same_versions(merged)]
         version_id, version = merged.current(latest=latest) or ("", None)
-        state = FileState(version_id, version, merged.last_stamp())
+        state = FileState(version_id, version, merged.last_stamp(), merged.is_expired(version))
         witnesses = {n for n in equal if copies[n].is_unchanged and self.page.is_read(n, file)}
         quiet = {name for name in equal if copies[name].is_unchanged and copies[name].counts}
         is_void = quiet >= set(owners.all_owners) and self.page.is_void(file, quiet)
@@ -166,9 +166,10 @@ class Looker:
             self.why_held = _explain_hold(copies, owners) or str(error)
             return None
         if newest is None:
-            return FileFinding(FileState("", None, merged.last_stamp()), copies)
-        stamp = max(newest.version.stamp, merged.last_stamp())
-        return FileFinding(FileState(newest.id, newest.version.strip(), stamp), copies)
+            state = FileState("", None, merged.last_stamp(), merged.is_expired(None))
+            return FileFinding(state, copies)
+        version, stamp = newest.version.strip(), max(newest.version.stamp, merged.last_stamp())
+        return FileFinding(FileState(newest.id, version, stamp, merged.is_expired(version)), copies)
 
 
 def _explain_hold(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:

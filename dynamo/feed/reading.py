@@ -269,6 +269,7 @@ def _changes_of(
             wall_ms_of(state.stamp) or now_ms,
             order,
             is_minor,
+            state.is_deleted and state.is_expired,
             page.unread_ms,
         )
         for order, (file, (state, is_minor)) in enumerate(page.reports.items(), first_order)

@@ -25,9 +25,11 @@ PUT, DELETE = "ObjectCreated:Put", "ObjectRemoved:Delete"
 class Hooked(S3Cluster):
     """A cluster with a bucket, whose nodes allow the webhook `hook`."""
 
-    def __init__(self, size: int = 1, keep_s: float = 86400.0, **hook) -> None:
+    def __init__(
+        self, size: int = 1, keep_s: float = 86400.0, day_s: float = 86400.0, **hook
+    ) -> None:
         self.events = {"keep_seconds": keep_s, "webhooks": {"hook": {"url": URL, **hook}}}
-        super().__init__(size, events=self.events)
+        super().__init__(size, events=self.events, lifecycle={"day_seconds": day_s})
         self.receiver = Receiver(self.cluster.network)
         self.make_bucket()
 

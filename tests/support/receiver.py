@@ -56,6 +56,9 @@ class Receiver(Factory):
         """Returns the seconds after which the answer is sent."""
         self.headers = b""
         """Further lines for the head of each answer."""
+        self.has_one_thread = False
+        """True if a connection is read only when all earlier ones have ended."""
+        self.queue: list[_Connection] = []
         self.posted: list[Posted] = []
         self.accepted: list[Posted] = []
         self.connections = self.open = 0
@@ -84,16 +87,24 @@ class Receiver(Factory):
 class _Connection(Protocol):
     def __init__(self, receiver: Receiver) -> None:
         self._receiver, self._parser = receiver, HttpRequestParser(self)
+        self._unread = b""
 
     def connectionMade(self) -> None:
         self._receiver.connections += 1
         self._receiver.open += 1
+        self._receiver.queue.append(self)
 
     def connectionLost(self, reason: Any = None) -> None:
         self._receiver.open -= 1
+        self._receiver.queue.remove(self)
+        for first in self._receiver.queue[:1]:
+            first.dataReceived(b"")
 
     def dataReceived(self, data: bytes) -> None:
-        self._parser.feed_data(data)
+        self._unread += data
+        if self._receiver.queue[0] is self or not self._receiver.has_one_thread:
+            data, self._unread = self._unread, b""
+            self._parser.feed_data(data)
 
     def on_message_begin(self) -> None:
         self._posted = Posted(self.transport)

@@ -18,11 +18,14 @@ QUEUE_SHARE, QUEUE_FACTOR = 0.5, 1.5
 """A request has waited in a long queue if it took this share of the time-out, and so many times as
 long as one that ran alone."""
 
+STUCK_SHARE = 0.025
+"""The share of the time-out after which a request may be stuck behind another connection."""
+
 PAUSE_MAX_S = 60.0
 """The longest pause for which a receiver can ask."""
 
 
-@attrs.frozen
+@attrs.frozen(eq=False)
 class Ticket:
     """A request that runs."""
 
@@ -42,27 +45,41 @@ class Pace:
     """The end of the pause for which the receiver has asked."""
 
     _limit: int = attrs.field(default=FIRST_LIMIT, init=False)
-    _running: int = attrs.field(default=0, init=False)
+    _running: dict[Ticket, None] = attrs.field(factory=dict, init=False)
     _alone_s: float = attrs.field(default=0.0, init=False)
     """The time that the last request took which had no other one before it."""
 
     _answered: float = attrs.field(default=-inf, init=False)
     """The beginning of the latest request that has an answer."""
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._running
+
+    @property
+    def stuck_s(self) -> float:
+        return STUCK_SHARE * self.timeout_s
+
+    def is_stuck(self, now: float) -> bool:
+        """Return True if the oldest request has waited for long."""
+        oldest = next(iter(self._running), None)
+        return oldest is not None and now - oldest.began >= self.stuck_s
+
     def can_begin(self, now: float) -> bool:
         """Return True if one more request may begin."""
-        return self._running < min(self._limit, self.most) and now >= self.not_before
+        return len(self._running) < min(self._limit, self.most) and now >= self.not_before
 
     def begin(self, now: float) -> Ticket:
         """Note that a request begins. Call `end` when it has ended in any way."""
         if not self._running and now - self._answered > 2 * self.timeout_s:
             self._limit = min(self._limit, FIRST_LIMIT)  # The receiver may have gone to sleep.
-        self._running += 1
-        return Ticket(now, self._running)
+        ticket = Ticket(now, len(self._running) + 1)
+        self._running[ticket] = None
+        return ticket
 
-    def end(self) -> None:
+    def end(self, ticket: Ticket) -> None:
         """Note the end of a request."""
-        self._running -= 1
+        del self._running[ticket]
 
     def note_answer(self, ticket: Ticket, now: float) -> None:
         """Learn from the time that an answer took."""

@@ -20,6 +20,7 @@ import msgspec
 from dynamo.core.delivery.webhooks import (
     COPY,
     EVENTS,
+    EXPIRIES,
     EventRule,
     name_event,
     name_hidden_event,
@@ -117,6 +118,9 @@ class EventWriter:
         rule_id = self._find_rule(event, change.key)
         if rule_id is None and event == COPY and not self._sent.has(self._name, change):
             event = name_hidden_event(change)
+            rule_id = self._find_rule(event, change.key)
+        elif rule_id is None and change.is_expired:
+            event = EXPIRIES[event]
             rule_id = self._find_rule(event, change.key)
         return None if rule_id is None else (event, rule_id)
 

@@ -17,7 +17,11 @@ from dynamo.core.versions.record import Version
 PUT, MULTIPART = "ObjectCreated:Put", "ObjectCreated:CompleteMultipartUpload"
 DELETE, DELETE_MARKER = "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
 POST, COPY = "ObjectCreated:Post", "ObjectCreated:Copy"
-EVENTS = (PUT, POST, COPY, MULTIPART, DELETE, DELETE_MARKER)
+EXPIRIES = {
+    DELETE: "LifecycleExpiration:Delete",
+    DELETE_MARKER: "LifecycleExpiration:DeleteMarkerCreated",
+}
+EVENTS = (PUT, POST, COPY, MULTIPART, DELETE, DELETE_MARKER, *EXPIRIES.values())
 """The names of the events that webhooks get."""
 
 MADE_BY = "::made-by"

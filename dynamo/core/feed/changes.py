@@ -36,6 +36,9 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     is_minor: bool = False
     """True if only tags, locks, rights or older versions of the file have changed."""
 
+    is_expired: bool = False
+    """True if a lifecycle rule has deleted the file. A bucket with siblings cannot tell that."""
+
     unread_ms: int = 0
     """The time from which on the change may stand for earlier writes of the file too."""
 

@@ -6,7 +6,9 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.core.retention.lifecycle import EXPIRED
 from dynamo.core.retention.object_lock import RETENTION
+from dynamo.core.versions.documents import text_of
 from dynamo.core.versions.file_versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.record import EMPTY, REFUSAL_BYTES, REMOVED, Record, Version
@@ -44,6 +46,13 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
                 return name, live[0]
         return (NULL, null[0]) if null else None
 
+    def is_expired(self, current: Version | None) -> bool:
+        """Return True if a lifecycle rule has deleted the file, whose `current` version is this."""
+        records = (self.own, *(record for _, record in self.versions))
+        deleted = (version for record in records for version in record.versions)
+        last = current or max(deleted, key=lambda version: version.stamp, default=None)
+        return last is not None and (EXPIRED in last.meta or bool(text_of(last.notes, EXPIRED)))
+
     def last_stamp(self) -> int:
         """Return the stamp of the last write or delete, 0 if there is none."""
         stamp = last_stamp(self.own)
@@ -72,6 +81,8 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
     version: Version | None
     stamp: int
     """The stamp of the last change, 0 if it is not known."""
+
+    is_expired: bool = False
 
     @property
     def is_deleted(self) -> bool:

@@ -23,6 +23,10 @@ from dynamo.core.versions.record import Version
 LIFECYCLE = "lifecycle"
 """Name of the bucket's document that has the rules."""
 
+EXPIRED = "::expired"
+"""The metadata of a delete marker that a rule has made, and the note on a version that one has
+deleted."""
+
 DAY_MS = 24 * 60 * 60 * 1000
 
 ABANDONED_DAYS = 30

@@ -15,7 +15,7 @@ from dynamo.api.s3.store import S3Store
 from dynamo.api.s3.uploads import read_document
 from dynamo.api.s3.xml import child_text, element, parse, refuse_others, require_only, xml_answer
 from dynamo.api.server.errors import Answer
-from dynamo.core.delivery.webhooks import EVENTS, EventRule, Notification, WebhookStart
+from dynamo.core.delivery.webhooks import EVENTS, EXPIRIES, EventRule, Notification, WebhookStart
 from dynamo.core.feed.listening import NOTIFICATION
 from dynamo.core.versions.bucket import BucketProperties
 from dynamo.core.versions.names import KEY_BYTES_MAX
@@ -52,6 +52,8 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     rules = [_read_rule(each, store.new_id()) for each in root]
     if len({rule.id for rule in rules}) < len(rules):
         raise _invalid("Two rules have the same Id. Give each its own.")
+    if call.known_bucket.properties.conflicts != "latest":
+        _refuse_expiries(rules)
     position = ""
     if rules:
         assert store.deliveries is not None
@@ -74,6 +76,16 @@ def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
             raise _invalid(
                 f"This node has no webhook named {rule.target!r}. An operator has to put it under "
                 "events.webhooks in the configuration of the nodes, and to restart them."
+            )
+
+
+def _refuse_expiries(rules: list[EventRule]) -> None:
+    """Refuse a rule that only asks for expiries, in a bucket that cannot tell them from deletes."""
+    for rule in rules:
+        if not any(rule.is_for(event) for event in EVENTS if event not in EXPIRIES.values()):
+            raise _invalid(
+                "A bucket with siblings reports files that expire as s3:ObjectRemoved:Delete. "
+                "Use that event."
             )
 
 
