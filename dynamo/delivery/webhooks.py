@@ -91,7 +91,7 @@ class WebhookClient:
             pace.end(ticket)
             if pace.is_stuck(self._clock.seconds()):
                 self.client.close_idle()
-            if pace.is_idle and self._watch is not None:
+            if pace.is_idle and self._watch is not None and self._watch.active():
                 self._watch.cancel()
                 self._watch = None
             self._give_turns_later()

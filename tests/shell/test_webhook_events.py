@@ -166,6 +166,19 @@ def test_a_rule_for_expiries_gets_them_and_no_other_delete(event: str) -> None:
     assert store.ask("PUT", "/carts?notification", notification(expiries)).status == 400
 
 
+def test_the_expiry_of_old_versions_and_of_their_marker_is_no_event() -> None:
+    store = Hooked(day_s=5)
+    change(store, f"{BUCKET}/settings", {"versioning": "on", "old_versions": {"days": 1}})
+    store.put("a")
+    store.put("b")
+    store.notify(rule())
+    store.put("a")
+    store.ask("DELETE", f"/{BUCKET}/b")
+    assert store.settle() == [(PUT, "a"), ("ObjectRemoved:DeleteMarkerCreated", "b")]
+    assert store.settle(10) == []
+    assert store.ask("GET", f"/{BUCKET}?versions").texts(".//Key") == ["a"]
+
+
 def test_an_event_has_an_address_and_the_names_of_metadata_that_minio_has() -> None:
     store = Hooked()
     store.notify(rule())

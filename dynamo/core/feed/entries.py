@@ -10,7 +10,9 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.core.versions.file_versions import VERSION_MARK
+from dynamo.core.retention.lifecycle import EXPIRED
+from dynamo.core.versions.documents import text_of
+from dynamo.core.versions.file_versions import VERSION_MARK, is_delete_marker
 from dynamo.core.versions.record import DECIDED, Record
 
 NUMBERS_A_MS = 1000
@@ -36,7 +38,7 @@ class LogRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The places of those that the member has fetched with a partition from its other owners."""
 
     void: tuple[int, ...] = ()
-    """The places of those whose record had no live version, neither before nor afterwards."""
+    """The places of those for which `is_void` holds."""
 
 
 class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
@@ -60,6 +62,14 @@ def file_of(key: bytes) -> bytes:
     """Return the file of which a record holds a version, or b"" if it holds something else."""
     name, is_companion, rest = key.partition(b"\0")
     return b"" if is_companion and not rest.startswith(VERSION_MARK) else name
+
+
+def is_void(old: Record | None, new: Record) -> bool:
+    """Return True if a change deletes nothing, or if a rule removes a marker that hides nothing."""
+    if old is None or new.siblings():
+        return False
+    is_expired = any(text_of(version.notes, EXPIRED) for version in new.versions)
+    return all(is_expired and is_delete_marker(version) for version in old.siblings())
 
 
 def weigh_change(old: Record | None, new: Record) -> Weight:

@@ -15,7 +15,15 @@ from itertools import islice
 from msgspec.structs import replace
 
 from dynamo.core.feed.copies import VERSIONS
-from dynamo.core.feed.entries import NUMBERS_A_MS, Entry, LogExcerpt, LogRow, file_of, weigh_change
+from dynamo.core.feed.entries import (
+    NUMBERS_A_MS,
+    Entry,
+    LogExcerpt,
+    LogRow,
+    file_of,
+    is_void,
+    weigh_change,
+)
 from dynamo.core.feed.position import Scope
 from dynamo.core.versions.file_versions import stamp_of
 from dynamo.core.versions.record import Record
@@ -67,7 +75,7 @@ def append_changes(
                     minor.append(len(files))
                 if is_pulled:
                     pulled.append(len(files))
-                if old is not None and not new.siblings() and not old.siblings():
+                if is_void(old, new):
                     void.append(len(files))
                 files.append(file)
         if files:
