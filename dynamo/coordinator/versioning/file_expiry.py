@@ -28,6 +28,7 @@ from dynamo.coordinator.requests import ReadResult, require_recent_read
 from dynamo.coordinator.versioning.version_changes import remove_version, replace_version
 from dynamo.coordinator.versioning.version_scan import VersionScan
 from dynamo.core.retention.lifecycle import (
+    EXPIRED,
     LIFECYCLE,
     Action,
     FileReview,
@@ -35,6 +36,7 @@ from dynamo.core.retention.lifecycle import (
     is_given_up,
 )
 from dynamo.core.versions.bucket import Bucket
+from dynamo.core.versions.documents import join_documents, make_documents
 from dynamo.core.versions.file_versions import (
     NULL,
     SALT_MAX,
@@ -94,7 +96,9 @@ class FileExpiry:
             await self._hide(bucket, file, left)
         else:
             place = self._place_of(bucket, file, file.id)
-            await remove_version(self.coordinator, place, file.version, options=STRICT, left=left)
+            notes = join_documents(file.version.notes, make_documents({EXPIRED: "true"}))
+            expired = msgspec.structs.replace(file.version, notes=notes)
+            await remove_version(self.coordinator, place, expired, options=STRICT, left=left)
 
     async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
         """Give up an upload that began at `begun_ms`, if it is still time for that."""
@@ -136,6 +140,7 @@ class FileExpiry:
         is_between = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
         marker_id = id_behind(file) if is_between else make_id(stamp, SALT_MAX)
         draft = with_history(make_delete_marker(marker_id.encode()), file)
+        draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
         if versioning_of(bucket.properties) != "Suspended":
             place = self._place_of(bucket, file, marker_id)
         else:
