@@ -60,8 +60,9 @@ def test_a_table_is_packed_again_only_after_it_has_grown(records: RecordStore) -
     commits = records.committer.commits
     assert finish(Packing(records, pages_least=10)) == 0
     assert records.committer.commits == commits
-    fill(records, range(KEYS, 2 * KEYS))
-    assert finish(Packing(records, pages_least=10)) > 0
+    fill(records, range(KEYS, KEYS + KEYS // 4))  # These split the pages, and do not fill them.
+    pages = records.engine.pages("records")
+    assert finish(Packing(records, pages_least=10)) > pages // 2
 
 
 def test_a_table_that_fits_into_memory_is_not_packed(records: RecordStore) -> None:

@@ -12,7 +12,7 @@ from dynamo.sim.clients import races
 from dynamo.sim.clients.operations import OPERATIONS
 from dynamo.sim.clients.workload import BUCKETS, CHURN, KINDS, around, draw, is_known
 from dynamo.sim.faults.faults import draw_around_flips
-from dynamo.sim.run import plan
+from dynamo.sim.run import plan, plan_with_retries
 from dynamo.sim.world.plan import LASTING_S, Operation, PlannedFault
 
 NAMES = ["n1", "n2", "n3", "n4", "n5"]
@@ -36,7 +36,8 @@ def test_operations_are_in_order_of_time_and_of_every_kind() -> None:
     assert 0.85 * 3000 < len(operations) < 1.15 * 3000
     assert len({o.number for o in operations}) == len(operations)
     assert {o.kind for o in operations} == set(KINDS)
-    assert {*KINDS, *races.WEIGHTS} == set(OPERATIONS)
+    with_retries = {o.kind for seed in range(5) for o in plan_with_retries(seed).operations}
+    assert {*KINDS, *races.WEIGHTS, *with_retries} == set(OPERATIONS)
     assert {o.entry for o in operations} == set(NAMES)
     assert {o.client for o in operations} == set(range(4))
     assert {o.bucket for o in operations} == {*BUCKETS, *CHURN}
