@@ -36,8 +36,8 @@ INTRODUCTION = """A leaderless object store. Every node serves all of this, so a
 Files can be stored with HTML forms, or under `/v1`, which also has concurrent versions, quorums,
 conditions and listings. S3 has a port of its own, and is not described here.
 
-Each path that takes GET also takes HEAD. Under `/v1`, an unknown query parameter or field is
-refused. Answers may get more fields in later releases. `docs/API.md` in the source has examples.
+Each path that takes GET also takes HEAD. Answers may get more fields in later releases.
+`docs/API.md` in the source explains contexts, quorums and conditions, with examples.
 """
 
 TAGS: dict[Tag, str] = {
