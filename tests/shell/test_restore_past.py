@@ -10,12 +10,14 @@ from random import Random
 import msgspec
 import pytest
 
+from dynamo.api.buckets import restore_work
 from dynamo.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.coordinator.coordinator import STRICT
 from dynamo.coordinator.versioning.version_changes import change_notes
 from dynamo.storage.records import accounting, version_counts
 from tests.shell.test_restore import Box
-from tests.support.s3 import MIB, WITH_KEYS
+from tests.support.cluster import API_PORT
+from tests.support.s3 import MIB, WITH_KEYS, request_of
 
 DAY_S = 10
 SHORT_DAYS = {"lifecycle": {"day_seconds": DAY_S}}
@@ -185,6 +187,23 @@ def test_a_restore_says_what_it_could_not_bring_back():
     said = {"f": "restored changed_since changed_since no_acl"}
     assert tell(box, as_of=then, dry_run=True) == tell(box, as_of=then) == said
     assert tell(box, as_of=then)["f"].startswith("unchanged")
+
+
+def test_a_file_that_changes_during_a_restore_stays(monkeypatch):
+    monkeypatch.setattr(restore_work, "AT_ONCE", 1)
+    box = Box(3)
+    for body in (b"old", None):
+        box.write(**dict.fromkeys(("a", "b", "c", "y", "z"), body))
+
+    def post(**wanted):
+        headers = {"Content-Type": "application/json"}
+        return request_of("POST", "/v1/buckets/box/restore", msgspec.json.encode(wanted), headers)
+
+    put = request_of("PUT", "/v1/buckets/box/objects/z", b"new", None)
+    answer, *_ = box.s3.send_together(post(prefix=""), post(key="y"), put, port=API_PORT)
+    outcomes = [file["outcome"] for file in msgspec.json.decode(answer.body)["files"]]
+    assert outcomes == ["restored", "restored", "restored", "unchanged", "failed"]
+    assert (box.files()["z"], len(box.versions("y"))) == (b"new", 3)
 
 
 def test_a_damaged_version_does_not_take_the_place_of_a_sound_one():

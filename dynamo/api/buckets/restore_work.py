@@ -32,7 +32,7 @@ from dynamo.core.retention.past import FilePast, Finding, Keeping
 from dynamo.core.retention.tags import TAGS
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import FileVersion, is_delete_marker, versioning_of
-from dynamo.core.versions.history import written_ms
+from dynamo.core.versions.history import RESTORED, origin_of, written_ms
 from dynamo.core.versions.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.core.versions.parts import PARTS_META
 from dynamo.core.versions.record import Version
@@ -110,7 +110,7 @@ class RestoreWork:
         if past is None or past.newest.key != key:
             raise NoSuchFile(self.bucket.name, key)
         told = self._plan(past)
-        if told.detail:
+        if told.detail is not UNSET:
             raise NoSuchVersion(told.detail)
         if past.find(self.keeping) == "absent" and not self.deletes_newer:
             when = "before it was deleted" if self.moment is None else "at that time"
@@ -216,8 +216,10 @@ class RestoreWork:
             return
         now = await self.coordinator.get(name, key, options=STRICT)
         if now.version_id != past.newest.id:
-            raise NotReady("Somebody has changed the file during the restore, so it stays.")
-        if told.source:
+            if not _is_done(past, now):
+                raise NotReady("Somebody has changed the file during the restore, so it stays.")
+            told.outcome, told.source = "unchanged", UNSET
+        elif told.source is not UNSET:
             await self._write_again(told, told.source)
         else:
             require_versioning(now.bucket)
@@ -274,6 +276,14 @@ class RestoreWork:
             why = f"The lifecycle rule {expiry[1]!r} will delete the file again. Switch it off."
             told.remarks.append(Remark("expires", why))
         return chosen.notes
+
+
+def _is_done(past: FilePast, now: ReadResult) -> bool:
+    """Return True if another request has done with a file what this one was about to do."""
+    current = next((v for v in now.record.siblings() if not is_delete_marker(v)), None)
+    if current is None or past.content is None:
+        return current is None and past.content is None
+    return current.meta.get(RESTORED) == origin_of(past.content.id, past.content.version)
 
 
 async def require_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:
