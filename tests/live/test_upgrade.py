@@ -115,6 +115,17 @@ class Upgrade:
             await self.ask(204, names[0], "DELETE", path)
             await self.ask(404, first, "GET", path)
 
+    async def use_conditions(self, release: Release) -> None:
+        """Replace one file under a condition through each node, if `release` can do that."""
+        path = "/v1/buckets/latest/objects/lock"
+        for node in self.cluster.nodes if release.protocol >= CONDITIONAL_WRITES else ():
+            found, body = await self.cluster.ask(node, "GET", path), self.files.get(path)
+            assert body in (None, found.body)
+            condition = {"If-Match": found.headers["etag"]} if body else {"If-None-Match": "*"}
+            self.files[path] = (body or b"") + node.encode()
+            await self.ask(200, node, "PUT", path, self.files[path], condition)
+            await self.ask(412, node, "PUT", path, b"too late", condition)
+
     async def use_contexts(self) -> None:
         """Replace each file for which a token was kept. No sibling may remain."""
         names = list(self.cluster.nodes)
@@ -240,14 +251,17 @@ async def test_clients_do_not_notice_an_upgrade(
 ) -> None:
     async with running(tmp_path, release.unpack(tmp_path), secret) as upgrade:
         before = await upgrade.describe_answers("n1")
+        await upgrade.use_conditions(release)
         for name in NAMES[:2]:
             await upgrade.restart(name, ROOT)
         await upgrade.store("between")
         await upgrade.change_buckets()
+        await upgrade.use_conditions(release)
         assert before - await upgrade.describe_answers("n1") == set()
         for name in NAMES[2:]:
             await upgrade.restart(name, ROOT)
         await upgrade.use_contexts()
+        await upgrade.use_conditions(release)
         assert before - await upgrade.describe_answers("n1") == set()
 
 

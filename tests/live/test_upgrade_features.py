@@ -72,10 +72,10 @@ class Sites:
         assert answer.status == status, (node, method, path, answer.body[:300])
         return answer
 
-    async def set_up(self) -> None:
+    async def set_up(self, has_versions: bool) -> None:
         for query, body in (
             ("", None),
-            ("versioning", VERSIONING),
+            *([("versioning", VERSIONING)] if has_versions else []),
             ("notification", notification(rule())),
         ):
             answer = await self.here.client.ask("PUT", f"http://{self._s3}/photos?{query}", body)
@@ -83,6 +83,12 @@ class Sites:
         remote = json.dumps({"url": f"http://{self._s3_there}"}).encode()
         await self.ask(200, "n1", "PUT", "/v1/remotes/far", remote, JSON)
         await self.ask(200, "n1", "POST", f"{BUCKET}/mirrors", b'{"remote": "far"}', JSON)
+
+    async def restart(self, name: str, code: Path) -> None:
+        await stop(self.here[name])
+        self.here[name].code = code
+        self.here[name].start()
+        await self.here.together()
 
     async def change(self, label: str) -> dict[str, bool]:
         """Store and delete files through each node. Return which of them are there."""
@@ -139,7 +145,9 @@ async def stop(node: Process) -> None:
 
 
 @asynccontextmanager
-async def running(folder: Path, code: Path, webhook: Webhook) -> AsyncIterator[Sites]:
+async def running(
+    folder: Path, code: Path, webhook: Webhook, has_versions: bool = True
+) -> AsyncIterator[Sites]:
     (port,) = free_ports(1)
     receiver = reactor.listenTCP(port, Site(webhook), interface="127.0.0.1")
     sites = Sites(folder, port)
@@ -149,7 +157,7 @@ async def running(folder: Path, code: Path, webhook: Webhook) -> AsyncIterator[S
                 node.code = code
             await cluster.start()
             await cluster.steady()
-        await sites.set_up()
+        await sites.set_up(has_versions)
         yield sites
         assert sites.here.tracebacks() + sites.there.tracebacks() == ""
     finally:
@@ -158,14 +166,15 @@ async def running(folder: Path, code: Path, webhook: Webhook) -> AsyncIterator[S
         await receiver.stopListening()
 
 
+@pytest.mark.parametrize("has_versions", [True, pytest.param(False, marks=pytest.mark.long)])
 @each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
 async def test_feeds_deliveries_and_conditions_go_on_where_they_were(
-    tmp_path: Path, release: Release
+    tmp_path: Path, release: Release, has_versions: bool
 ) -> None:
     """Both targets are away when the upgrade begins, so the earlier release leaves them work."""
     webhook = Webhook()
-    async with running(tmp_path, release.unpack(tmp_path), webhook) as sites:
+    async with running(tmp_path, release.unpack(tmp_path), webhook, has_versions) as sites:
         here, far = sites.here, sites.there["far"]
         first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
         delivered = await sites.change("delivered")
@@ -179,10 +188,7 @@ async def test_feeds_deliveries_and_conditions_go_on_where_they_were(
         unread = dict(later)
         # The position goes from an old node to a new one, back to an old one, and to a new one.
         for name, reader in zip(NAMES, ("n1", "n3", "n2"), strict=True):
-            await stop(here[name])
-            here[name].code = ROOT
-            here[name].start()
-            await here.together()
+            await sites.restart(name, ROOT)
             unread |= await sites.change(f"after-{name}")
             found, position = await sites.read_feed(reader, position)
             assert unread.items() <= found.items()
@@ -201,9 +207,32 @@ async def test_feeds_deliveries_and_conditions_go_on_where_they_were(
         far.code = ROOT
         await sites.there.start()
         await sites.change("both-new")
+        # The mirror must take the copies of the earlier release for its own.
+        sites.files |= {"delivered/n1": None, "delivered/n3": b"new"}
+        await sites.ask(204, "n2", "DELETE", f"{BUCKET}/objects/delivered/n1")
+        await sites.ask(200, "n2", "PUT", f"{BUCKET}/objects/delivered/n3", b"new")
         await sites.wait_for_copies()
         for number, (key, body) in enumerate(sites.files.items()):
             status, node = 404 if body is None else 200, NAMES[number % len(NAMES)]
             answer = await sites.ask(status, node, "GET", f"{BUCKET}/objects/{key}")
             assert body in (None, answer.body), key
         assert (await here.members("n3"))["n1"]["processes"]
+
+
+@pytest.mark.long
+@each_release(since=HOSTS_AND_FEEDS)
+@pytest_twisted.ensureDeferred
+async def test_the_way_back_keeps_feeds_deliveries_and_conditions(
+    tmp_path: Path, release: Release
+) -> None:
+    webhook, old = Webhook(), release.unpack(tmp_path)
+    async with running(tmp_path, old, webhook) as sites:
+        first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
+        everything: dict[str, bool] = {}
+        for label, code in (("new", ROOT), ("back", old)):
+            for name in NAMES:
+                await sites.restart(name, code)
+            everything |= await sites.change(label)
+            await sites.wait_for_copies()
+        assert (await sites.read_feed("n3", first))[0] == everything
+        assert {key: is_there for key, (_, is_there) in webhook.told.items()} == everything
