@@ -410,3 +410,20 @@ def test_a_header_that_b2_refuses_is_left_out():
     assert {"content-disposition", "content-language"} & scene.store.current(
         "a"
     ).headers.keys() == {"content-language"}
+    assert scene.verify() == {"a": "partial"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "limits"), [(Aws, []), (B2, ["tags"]), (R2, ["versions", "tags"])]
+)
+def test_a_mirror_says_what_its_copies_lack(kind, limits):
+    scene = Scene(kind)
+    scene.here.keep_versions()
+    scene.here.put("a", x_amz_tagging="a=b")
+    scene.here.put("b")
+    scene.copy()
+    told = scene.mirror["limits"]
+    assert all(word in sentence for word, sentence in zip(limits, told, strict=True))
+    assert scene.store.bodies() == {"a": b"x", "b": b"x"}
+    scene.here.restart()
+    assert scene.verify() == ({"a": "partial"} if limits else {})

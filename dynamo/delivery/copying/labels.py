@@ -33,8 +33,7 @@ def label_of(original: Original) -> str:
 
 def write_label(original: Original) -> bytes:
     """Return the label as a copy has it, with the bucket that has sent it."""
-    sender = getattr(original, "sender", "")
-    return (label_of(original) + (sender and f".{sender}")).encode()
+    return (label_of(original) + (original.sender and f".{original.sender}")).encode()
 
 
 def label_in(head: TargetAnswer) -> str:

@@ -77,12 +77,7 @@ class Uploader:
     _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
 
     async def put(
-        self,
-        originals: Originals,
-        original: Original,
-        condition: Headers,
-        *,
-        is_labelled: bool = True,
+        self, originals: Originals, original: Original, condition: Headers
     ) -> TargetAnswer:
         """Store a version that was loaded, if the condition holds or the store knows none.
 
@@ -196,7 +191,7 @@ class Uploader:
         if there is None:
             is_possible = False
         elif writes:
-            is_possible = await self.write_tags(key, query, tags)
+            is_possible = await self._write_tags(key, query, tags)
         else:
             # B2 shows that a file has no tags, but takes none.
             is_possible = bool(there) or await self.prober.can_tag(key, tags)
@@ -213,7 +208,9 @@ class Uploader:
     async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetAnswer:
         return await self.target.ask("GET", key, {**query, "tagging": ""}, accept=(*_NO_TAGS, 404))
 
-    async def write_tags(self, key: str, query: Mapping[str, str], tags: Mapping[str, str]) -> bool:
+    async def _write_tags(
+        self, key: str, query: Mapping[str, str], tags: Mapping[str, str]
+    ) -> bool:
         """Replace the tags of a copy whose tags could be read. `query` names a version.
 
         Return False if the store does not take them.
