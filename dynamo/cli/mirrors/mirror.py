@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any
@@ -103,6 +104,8 @@ def add(
         text += f" {printable(' '.join(made['limits']))}"
     elif made["loses_versions"]:
         text += " That bucket keeps no versions, so it gets only the current ones."
+    if made["id"] not in before:
+        text += _tell_of_extras(made, _glance(client, made))
     session.print_or_say(answer, f"{text} `dynamo mirror ls` shows how far it is.")
 
 
@@ -254,7 +257,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     """Wait until the mirrors of a bucket, or of all, have nothing left to copy."""
     timing, client = session.timing, session.client()
     began = busy_at = timing.now()
-    has_looked = False
+    glances: list[tuple[Json, list[Json]]] = []
     with Bar(timing) as bar:
         while True:
             mirrors = [each for each in _choose(client, bucket, "") if each["enabled"]]
@@ -263,28 +266,43 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             why, now = next(filter(None, reasons), ""), timing.now()
             busy_at = now if why else busy_at
             if now - busy_at >= QUIET_S:
-                if has_looked or not [each for each in mirrors if _wake_if_due(client, each)]:
+                if glances:
                     break
-                has_looked, busy_at = True, timing.now()
+                glances = [(each, _glance(client, each)) for each in mirrors]
+                due = [m for m, found in glances if any(f["due"] or f["held"] for f in found)]
+                if not due:
+                    break
+                for mirror in due:
+                    client.ask("POST", f"{path_of(mirror)}/resume", body={})
+                busy_at = timing.now()
             if why and now - began >= timeout:
                 raise Failure(f"Not all is copied after {span(now - began)}. {why}")
             bar.show(why)
             timing.sleep(POLL_S)
     lacking = sorted({thing for state in states.values() for thing in state.get("omissions", ())})
     text = f"All is copied, but some copies lack {names(lacking)}." if lacking else "All is copied."
+    text += "".join(_tell_of_extras(m, [f for f in found if f["risk"]]) for m, found in glances)
     click.echo(printable(text) if mirrors else "All mirrors are switched off.", err=True)
 
 
-def _wake_if_due(client: NodeClient, mirror: Json) -> bool:
-    """Look at the first copies. If they need work, let the mirror look at all and return True."""
-    path = path_of(mirror)
+def _glance(client: NodeClient, mirror: Json) -> list[Json]:
+    """Return the differences that the first page of both listings shows."""
     # A node of release 0.3 cannot do this, and neither can a key that may not read the files.
-    answer = client.ask("POST", f"{path}/verify", body={"depth": "listing"}, accept=(400, 403))
-    differences = answer.json().get("differences", ())
-    if not any(each["due"] or each["held"] for each in differences):
-        return False
-    client.ask("POST", f"{path}/resume", body={})
-    return True
+    path, body = f"{path_of(mirror)}/verify", {"depth": "listing"}
+    return list(
+        client.ask("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
+    )
+
+
+def _tell_of_extras(mirror: Json, found: list[Json]) -> str:
+    """Return a text that begins with a space if the other bucket has files which this one lacks."""
+    if not (keys := [each["key"] for each in found if each["difference"] in ("extra", "kept")]):
+        return ""
+    command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
+    return printable(
+        f" {mirror['url']} has files that this side lacks, such as {keys[0]}. They stay, and "
+        f"`{command}` brings them here."
+    )
 
 
 def _waits_for(mirror: Json, state: Json | None) -> str:

@@ -23,7 +23,7 @@ from dynamo.cli.places import (
 from dynamo.cli.session import Session, confirm, with_cluster, with_yes
 from dynamo.cli.terminal import Bar
 from dynamo.cli.threads import work_on
-from dynamo.cli.words import plural
+from dynamo.cli.words import names, plural, printable
 
 FILES_AT_ONCE = 4
 COUNTED_MAX = 10_000
@@ -79,9 +79,23 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
     if not files and folder.key:
         raise not_there(folder)
     more = "more than " if len(files) == COUNTED_MAX else ""
-    if files:
-        confirm(f"Delete {more}{plural(len(files), 'file')} in {folder}?", yes)
+    if files and not yes:
+        what = f"{more}{plural(len(files), 'file')} in {folder}{_name_copies(client, folder)}"
+        confirm(f"Delete {what}?", yes)
     return None if more else files
+
+
+def _name_copies(client: NodeClient, folder: StoredPath) -> str:
+    """Return the end of a question that names the mirrors which would delete their copies too."""
+    answer = client.ask("GET", "/v1/mirrors", accept=(403, 404))
+    urls = {
+        each["url"]
+        for each in (answer.json()["mirrors"] if answer.status == 200 else ())
+        if each["bucket"] == folder.bucket and each["enabled"] and each["url"]
+        if each["deletes"] or each.get("markers")
+        if each["prefix"].startswith(folder.key) or folder.key.startswith(each["prefix"])
+    }
+    return printable(f", and their copies in {names(sorted(urls))}") if urls else ""
 
 
 def _remove_folder(

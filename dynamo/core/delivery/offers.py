@@ -131,6 +131,9 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     has_other_notes: bool = False
     """True if it has other tags or locks than the offer."""
 
+    has_mirrors: bool | None = None
+    """That of the `Greeting` at this moment. None from release 0.3."""
+
     upload_id: str = ""
     lacking: tuple[int, ...] = ()
     """The numbers of the pieces that this upload still needs."""

@@ -15,6 +15,9 @@ MARKER = "marker"
 FOREIGN = ""
 """Stands for the label of a version that has to stay, such as one that no mirror has made."""
 
+EXPIRY_MIN_MS = 86_400_000
+"""The age before which no lifecycle rule of the other store can end a version."""
+
 
 class VersionPlan(NamedTuple):
     """The steps that make the other store's history of a file like this one's."""

@@ -21,7 +21,7 @@ from dynamo.delivery.copying.bucket_setup import greet, make_bucket, offers_vers
 from dynamo.delivery.copying.fetching import Fetcher
 from dynamo.delivery.copying.matching import Labels, Matching
 from dynamo.delivery.copying.memory import MirrorMemory
-from dynamo.delivery.copying.offering import Offering
+from dynamo.delivery.copying.offering import GreetingOutdated, Offering
 from dynamo.delivery.copying.originals import Mismatch, Originals, Task, Wanted
 from dynamo.delivery.copying.reading_back import ContentCheck, time_in
 from dynamo.delivery.copying.receiving import site_of
@@ -172,7 +172,7 @@ class Copier:
         return abilities.has_versions and bool(versioning_of(self.bucket.properties))
 
     async def make_caution(self, findings: Findings) -> Caution:
-        """Return what decides whether a copy is replaced, apart from the rules for deletes."""
+        """Return what decides whether a copy is replaced, apart from what `copy` adds."""
         abilities, now_ms = await self.find_abilities(), self.coordinator.writer.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
         # In a mixed cluster, labels do not name their senders.
@@ -184,7 +184,6 @@ class Copier:
             offset_ms=abilities.offset_ms,
             remembered_after_ms=now_ms - int(self.keep_s * 900) if is_sure else None,
             caught_up_ms=findings.caught_up_ms,
-            is_two_way=abilities.greeting is not None and abilities.greeting.has_mirrors,
             is_stopped=findings.is_stopped,
         )
 
@@ -197,6 +196,19 @@ class Copier:
         note_sent: Callable[[str], Awaitable[None]] | None = None,
     ) -> dict[str, Mismatch]:
         """Do a task for some files, and return those whose copies differed."""
+        try:
+            return await self._copy(files, task, caution, contents, note_sent)
+        except GreetingOutdated:
+            return await self._copy(files, task, caution, contents, note_sent)
+
+    async def _copy(
+        self,
+        files: Sequence[Wanted],
+        task: Task,
+        caution: Caution,
+        contents: ContentCheck | None,
+        note_sent: Callable[[str], Awaitable[None]] | None,
+    ) -> dict[str, Mismatch]:
         abilities, rules = await self.find_abilities(), mirrors_of(self.bucket.properties)
         by_rule: dict[MirrorRule, list[Wanted]] = {}
         for wanted in files:
@@ -207,7 +219,10 @@ class Copier:
             is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
             since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
             own = attrs.evolve(
-                caution, deletes="all" if is_plain else rule.deletes, deletes_since_ms=since_ms
+                caution,
+                deletes="all" if is_plain else rule.deletes,
+                deletes_since_ms=since_ms,
+                is_two_way=abilities.greeting is not None and abilities.greeting.has_mirrors,
             )
             originals = self._originals(own, sends=task in ("follow", "repair"))
             way: Offering | Matching

@@ -51,19 +51,24 @@ class Fetcher:
 
     async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
         """Bring these copies of a file here. Raise `DynamoError` unless all have arrived."""
-        has_versions, last = bool(versioning_of(self.originals.bucket.properties)), 0
-        for copy in sorted(copies, key=self.caution.time_of):
-            is_placed = copy.is_ours or copy.id != NULL or not has_versions
-            stamp = copy.stamp or max(last + 1, self.caution.time_of(copy) << LOGICAL_BITS)
-            salt = int.from_bytes(blake2b(copy.id_there.encode(), digest_size=4).digest())
-            version_id = (copy.id if has_versions else NULL) if is_placed else make_id(stamp, salt)
+        has_versions = bool(versioning_of(self.originals.bucket.properties))
+        placed, stamp = [], 0
+        for copy in copies:
+            # Each try must choose the same place, so the offset of the clocks is left out.
+            stamp = copy.stamp or max(stamp + 1, copy.arrived_ms << LOGICAL_BITS)
+            version_id = copy.id if has_versions else NULL
+            if has_versions and copy.id == NULL and not copy.is_ours:
+                salt = blake2b(copy.id_there.encode(), digest_size=4).digest()
+                version_id = make_id(stamp, int.from_bytes(salt))
+            placed.append((stamp, version_id, copy))
+        # The newest comes first, so that no older version is ever the current one here.
+        for stamp, version_id, copy in sorted(placed, reverse=True):
             await self._fetch_one(key, copy, version_id, stamp)
-            last = stamp
 
     async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
         place = await self.originals.read_one(Wanted(key), version_id)
         # The clocks of two sites cannot tell which of two writes at about one time is the later.
-        doubt = 0 if copy.is_ours else ROUGH_MS << LOGICAL_BITS
+        doubt = 0 if copy.is_ours else (ROUGH_MS + abs(self.caution.offset_ms)) << LOGICAL_BITS
         is_same = not place.version.deleted and place.version.etag == copy.etag
         if version_id == NULL and _is_taken(place, stamp - doubt) and not is_same:
             # Both sides have changed the file, so both contents are kept.

@@ -17,6 +17,7 @@ from dynamo.coordinator.bodies.unfinished_uploads import gather
 from dynamo.coordinator.secrets.encryption import key_kind
 from dynamo.core.delivery.last_copies import Caution, Copy, Known
 from dynamo.core.delivery.version_plan import (
+    EXPIRY_MIN_MS,
     FOREIGN,
     MARKER,
     VersionPlan,
@@ -25,6 +26,7 @@ from dynamo.core.delivery.version_plan import (
 )
 from dynamo.core.retention.tags import TAGS, tags_of
 from dynamo.core.versions.file_versions import NULL, is_delete_marker
+from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.delivery.copying.labels import is_copy_of, label_in, label_of, list_omissions, sender_in
 from dynamo.delivery.copying.originals import (
     NO_RECORD,
@@ -229,7 +231,7 @@ class Matching:
             fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_trial),
             labels,
             copies_deletes=self.caution.deletes != "none",
-            fills_past=self.task in ("compare", "repair"),
+            fills_past=self._fills_past(here),
         )
         if plan.added or plan.removed:
             if not self._is_trial:
@@ -245,6 +247,13 @@ class Matching:
             raise DeliveryFailed(CUSTOMER_KEY)
         return join_mismatches(left, flaw) if flaw else left, True
 
+    def _fills_past(self, here: Sequence[Original]) -> bool:
+        """Return True if versions that are older than all copies are to be sent too."""
+        oldest_ms = wall_ms_of(here[0].version.stamp) if here else 0
+        may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
+        is_asked = self.task in ("compare", "repair") or self.caution.released_ms > 0
+        return is_asked or not may_have_expired
+
     def _sort_out(
         self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
     ) -> tuple[list[str], Mismatch | None]:
@@ -254,6 +263,8 @@ class Matching:
         """
         known = {state.id: state.known for state in states}
         alive = {_label(state) for state in states if not state.version.deleted}
+        places = (at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive)
+        last_alive = max(places, default=-1)
         caution, labels, left = self.caution, list[str](), None
         for at, (label, copy) in enumerate(copies):
             if label == MARKER or label in alive:
@@ -267,10 +278,14 @@ class Matching:
                 continue
             labels.append(FOREIGN)
             found = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
-            if risk == "foreign" and states and at == len(copies) - 1:
+            if risk == "foreign" and states and at > last_alive:
                 found = found._replace(difference="newer", is_held=True)  # It would be hidden.
             if risk and at + 1 < len(copies) and copies[at + 1][0] == MARKER:
-                found = found._replace(at_risk=(copy, copies[at + 1][1]))
+                marker = copies[at + 1][1]
+                if at + 2 < len(copies) and copy.stamp:
+                    # It may have arrived after the next version was written.
+                    marker = marker._replace(stamp=copy.stamp + 1)
+                found = found._replace(at_risk=(copy, marker))
             left = join_mismatches(left, found)
         return labels, left
 

@@ -62,6 +62,10 @@ _replies = msgspec.msgpack.Decoder(list[Reply])
 T = TypeVar("T")
 
 
+class GreetingOutdated(DeliveryFailed):
+    """The other bucket is no longer as its greeting has said, so other rules apply."""
+
+
 class _Wish(NamedTuple):
     """A state that is to be offered again, with its content."""
 
@@ -100,6 +104,10 @@ class Offering:
         for at in range(0, len(states), OFFERS_MAX):
             some = states[at : at + OFFERS_MAX]
             replies = await self._offer([self._first_offer(state) for _, state in some])
+            if any(each.has_mirrors not in (None, self.greeting.has_mirrors) for each in replies):
+                raise GreetingOutdated(
+                    "The other bucket has got a mirror, or lost it.", is_down=True
+                )
             pairs = zip(some, replies, strict=True)
             made = await gather(self._guarded(s, self._weigh(w, s, r)) for (w, s), r in pairs)
             wishes += [wish for wish in made if wish is not None and not self._is_trial]

@@ -9,6 +9,7 @@ import attrs
 
 from dynamo.coordinator.coordinator import STRICT
 from dynamo.core.delivery.last_copies import ROUGH_MS, Caution
+from dynamo.core.delivery.version_plan import EXPIRY_MIN_MS
 from dynamo.core.versions.file_versions import NULL, FileVersion
 from dynamo.core.versions.hybrid_clock import wall_ms_of
 from dynamo.core.versions.names import check_key
@@ -17,8 +18,6 @@ from dynamo.delivery.copying.originals import VERSIONS_MAX, Wanted
 from dynamo.delivery.copying.reading_back import modified_ms
 from dynamo.delivery.copying.remote_bucket import PAGE, Listed
 from dynamo.errors import BadRequest
-
-_DAY_MS = 86_400_000
 
 
 @attrs.define
@@ -64,7 +63,7 @@ class Sides:
         if self.there and not self.there[0].id:
             return False
         times = (modified_ms(each) - caution.offset_ms for each in self.there)
-        since_ms = min([*times, now_ms - _DAY_MS])
+        since_ms = min([*times, now_ms - EXPIRY_MIN_MS])
         copied = [v for v in self.here if caution.deletes != "none" or not v.is_delete_marker]
         return sum(wall_ms_of(each.stamp) >= since_ms for each in copied) > len(self.there)
 

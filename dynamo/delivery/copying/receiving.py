@@ -130,6 +130,7 @@ class Receiver:
         held, site = next(iter(found.record.newest().versions), None), self.request.site
         step = judge(held, offer, site)
         state = Reply("has") if held is None else describe_held(held, offer, site)
+        state = replace(state, has_mirrors=_has_mirrors(self.bucket))
         if step == "nothing" or (offer.is_deleted and held is None and not offer.stamp):
             return state
         if step == "keep newer":
@@ -137,7 +138,7 @@ class Receiver:
         if self.request.is_trial:
             return replace(state, verdict="wants")
         if held is not None and not held.deleted:
-            has_mirrors = _has_mirrors(self.bucket)
+            has_mirrors = bool(state.has_mirrors)
             if step == "replace" and needs_asking(held, offer, site, has_mirrors=has_mirrors):
                 return replace(state, verdict="asks")
             self._require_unlocked(held, offer, is_kept=step == "join notes")

@@ -10,6 +10,7 @@ import msgspec
 from twisted.internet.defer import DeferredLock
 from twisted.internet.task import deferLater
 
+from dynamo.coordinator.bodies.unfinished_uploads import gather
 from dynamo.core.delivery.deliveries import (
     KEYS_SHOWN,
     DeliveryStatus,
@@ -22,6 +23,7 @@ from dynamo.core.delivery.offers import BODY_BYTES_MAX, arrived_ms
 from dynamo.core.feed.changes import Change
 from dynamo.delivery.copying.copier import Abilities, Copier
 from dynamo.delivery.copying.labels import label_in
+from dynamo.delivery.copying.matching import AT_ONCE
 from dynamo.delivery.copying.originals import Mismatch, Task, Wanted
 from dynamo.delivery.copying.pages import PairedPage, read_page
 from dynamo.delivery.targets import Audited, DeliveryFailed, FileFailure, FilesFailed
@@ -40,6 +42,9 @@ HURRY_AGAIN_S = 3600.0
 
 ON_THE_WAY_MS = 5000
 """Time in which the copy of a new file may be missing although nothing is wrong."""
+
+SKEW_MS = 250
+"""The time by which the synchronized clocks of nodes may differ."""
 
 _MISSED = -1
 """The order of a change that an audit has made up."""
@@ -146,7 +151,7 @@ class MirrorSender:
         is_new = not announced_ms and bool(mirror.deletes_since_ms)
         if is_new and abilities.greeting is not None and abilities.greeting.has_mirrors:
             # What clients have written there since the mirror was added is no longer foreign.
-            added = BlindSpot(0, mirror.deletes_since_ms + abilities.offset_ms)
+            added = BlindSpot(0, mirror.deletes_since_ms + abilities.offset_ms - SKEW_MS)
             findings.spots, announced_ms = add_spot(findings.spots, added), 1
         if findings.foreign_after_ms is not None or is_new:
             findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, abilities.now_ms))
@@ -197,13 +202,16 @@ class MirrorSender:
         copier, findings = self.copier, self._findings
         caution = await copier.make_caution(findings)
         found = await copier.copy(files, task, caution, note_sent=self._read_back)
+        decided = [w for w in files if w.key in found and self._is_decided(found[w.key], caution)]
+        for at in range(0, len(decided), AT_ONCE):
+            some = decided[at : at + AT_ONCE]
+            done = await gather(self._carry_out(w, found[w.key], caution) for w in some)
+            for wanted, mismatch in zip(some, done, strict=True):
+                found[wanted.key] = mismatch or Mismatch("different", is_mended=True)
         findings.omissions = tuple(sorted({*findings.omissions, *copier.omissions}))
         was_stopped, had_held = findings.is_stopped, bool(findings.held)
         for wanted in files:
             mismatch = found.get(wanted.key)
-            if mismatch is not None and self._is_decided(mismatch, caution):
-                mismatch = await self._carry_out(wanted, mismatch, caution)
-                found[wanted.key] = mismatch or Mismatch("different", is_mended=True)
             if mismatch is not None and mismatch.is_held:
                 findings.hold(wanted.key, mismatch.risk)
             elif task == "audit" and (mismatch is None or mismatch.difference != "failed"):

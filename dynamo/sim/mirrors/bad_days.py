@@ -221,6 +221,7 @@ class BadDays:
     def _empty(self) -> None:
         self._wipe(self.there)
         if self.setup.way == "both ways":
+            self._may_hold = True
             self.there.mirror_to(self.here)
 
     def _rebuild(self) -> None:
