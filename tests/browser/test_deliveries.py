@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tests.browser.conftest import Open
 from tests.browser.test_pages import CONTRAST, HOSTILE, no_markup
 from tests.support.made_up_cluster import MadeUpCluster
@@ -25,5 +27,21 @@ def test_the_first_page_says_what_is_sent_where_and_what_fails(show: Open) -> No
         assert words in text
     cluster.happen("problem_began", "site-b", "It lacks photos/\u202egpj.exe.")
     page.wait_for_text("It lacks photos/[U+202E]gpj.exe.")
+    assert (page.js(CONTRAST), no_markup(page)) == ([], True)
+    assert page.js("document.documentElement.scrollWidth") == 400
+
+
+def test_a_mirror_that_has_stopped_shows_both_ways_out(show: Open) -> None:
+    cluster = MadeUpCluster(3)
+    cluster.send_elsewhere("hook")
+    held = {"held": 7, "held_keys": (HOSTILE,), "is_stopped": True, "mirror": "it's"}
+    cluster.deliveries = [replace(cluster.deliveries[0], state="failing", **held)]
+    page = show(cluster, width=400)
+    page.wait_for_text("Sent elsewhere")
+    assert page.text("h1").startswith("The mirror of backups to site-b has stopped")
+    text = " ".join(page.text(".deliveries").split())
+    assert f"The other side is ahead in 7 files: {HOSTILE} and others." in text
+    for way in ("fetch", "overwrite"):
+        assert f"""dynamo mirror resume backups 'it'"'"'s' --{way}""" in text
     assert (page.js(CONTRAST), no_markup(page)) == ([], True)
     assert page.js("document.documentElement.scrollWidth") == 400

@@ -49,12 +49,17 @@ def test_a_follower_that_goes_on_from_any_moment_misses_nothing(seed: int) -> No
                 backlog.succeed(taken)
                 for each in taken:
                     accepted.setdefault(each.key, []).append(each)
-            else:
+            elif seed % 2:
                 backlog.fail(taken, now, is_down=rng.random() < 0.3, room=3)
+            else:
+                sizes = {each.key: rng.choice([0, None]) for each in taken if rng.random() < 0.7}
+                assert backlog.refuse(taken, sizes, now, room=8) == 0
+                for each in (each for each in taken if each.key not in sizes):
+                    accepted.setdefault(each.key, []).append(each)
         elif step >= 0.97:
             backlog = Backlog(backlog.position, 0, backlog.set_aside)
             read, sending = int(backlog.position), []
-        assert len(backlog.set_aside) <= 3
+        assert len(backlog.set_aside) <= (3 if seed % 2 else 8)
         for passed in (each for page in feed[: int(backlog.position)] for each in page):
             kept = [*accepted.get(passed.key, ()), *backlog.set_aside]
             assert any(
@@ -94,3 +99,30 @@ def test_a_file_that_makes_a_working_target_seem_down_is_set_aside() -> None:
     backlog.add([change("bad"), change("good")], "1", 0)
     drain(backlog, lambda key, now: key == "good", 10, is_down=True)
     assert (backlog.position, backlog.set_aside) == ("1", [change("bad")])
+
+
+def refuse_all_but(backlog: Backlog, good: str, size: int, until: float) -> dict[str, list[float]]:
+    """Let a target refuse each other file by name, and return the times of the tries."""
+    now, tries = 0.0, dict[str, list[float]]()
+    while (now := max(now, backlog.due)) < until:
+        if taken := backlog.take(now, 50):
+            for each in taken:
+                tries.setdefault(each.key, []).append(now)
+            backlog.refuse(taken, {each.key: size for each in taken if each.key != good}, now, 9999)
+    return tries
+
+
+def test_thousands_of_refused_files_cause_no_pause_and_are_all_counted() -> None:
+    backlog = Backlog("0", 0)
+    backlog.add([*(change(f"bad{n}") for n in range(2200)), change("good")], "1", 0)
+    assert refuse_all_but(backlog, "good", 0, 2)["good"] == [0.0]
+    assert (backlog.position, len(backlog.refused), backlog.unrefused) == ("1", 2200, 0)
+    assert len(Backlog("1", 0, backlog.set_aside, 2200).refused) == 2200
+
+
+def test_a_large_refused_file_ends_with_one_try_a_week() -> None:
+    backlog, day_s = Backlog("0", 0), 86400
+    backlog.add([change("large")], "1", 0)
+    times = refuse_all_but(backlog, "", 13 * 2**20, 30 * day_s)["large"]
+    assert sum(time < day_s for time in times) == 9
+    assert times[-1] - times[-2] == pytest.approx(7 * day_s)
