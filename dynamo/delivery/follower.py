@@ -48,8 +48,8 @@ LATE_MS = 600_000
 REFUSED_SHARES = 50
 """If its sender audits, a follower sets aside so many times its share. It forgets further files."""
 
-AUDIT_LOOK_S = 0.25
-"""Seconds between two looks whether a step of an audit is due."""
+AUDIT_LOOK_S, AUDIT_DUE_LOOK_S = 1.0, 0.25
+"""Seconds between two looks whether a step of an audit is due, and whether a due one can begin."""
 
 log = make_logger()
 
@@ -361,11 +361,12 @@ class Follower:
     async def _audit(self, sender: AuditingSender) -> None:
         """Let the sender look for what its target lacks, whenever the follower has caught up."""
         while not self._is_stopped:
-            backlog, pause_s = self._backlog, AUDIT_LOOK_S
+            backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
             if self._progress.has_more_refused and len(backlog) < self._room_aside() // 2:
                 sender.hurry()
             is_due = self._clock.seconds() >= sender.audit_at
+            pause_s = AUDIT_DUE_LOOK_S if is_due else AUDIT_LOOK_S
             if is_due and has_caught_up and backlog.unrefused < self._tools.share() // 2:
                 try:
                     why, pause_s = await self._audit_step(sender), 0.0

@@ -84,7 +84,7 @@ def test_a_verification_sees_all_versions_of_a_file_that_fill_several_pages(site
     assert here.verify(mirror) == {"b": "extra"}
 
 
-def test_a_copy_whose_metadata_was_changed_is_not_equal(other_sites):
+def test_a_copy_that_was_changed_under_its_label_is_not_equal(other_sites):
     here, there = other_sites
     here.put("file", x_amz_meta_who="me")
     mirror = here.mirror_to(there)
@@ -93,6 +93,8 @@ def test_a_copy_whose_metadata_was_changed_is_not_equal(other_sites):
     there.put("file", x_amz_meta_dynamo_original=label)
     assert here.verify(mirror) == here.verify(mirror, repair=True) == {"file": "partial"}
     assert here.verify(mirror) == {}
+    there.put("file", b"y", x_amz_meta_who="me", x_amz_meta_dynamo_original=label)
+    assert here.verify(mirror) == {"file": "different"}
 
 
 def test_markers_that_hide_nothing_need_not_be_kept_there(other_sites, habit):
@@ -161,3 +163,18 @@ def test_a_large_refused_file_is_sent_ever_more_rarely(other_sites, refusing):
     refused.clear()
     here.resume(mirror)
     settle(here, seconds=5)
+
+
+def test_a_file_for_which_the_store_has_no_room_is_refused_and_others_pass(sites):
+    here, there = sites
+    there.call("PUT", "/v1/buckets/box", {"conflicts": "latest", "max_bytes": 1000}, 201)
+    here.put("large", body_of(1_100_000))
+    here.put("small")
+    here.mirror_to(there)
+    here.cluster.pass_time(20)
+    state = state_of(here)
+    assert (state["refused_keys"], state["failed"], list(there.contents())) == (
+        ["large"],
+        3,
+        ["small"],
+    )

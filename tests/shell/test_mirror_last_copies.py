@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dynamo.delivery.copying import copier
+from dynamo.delivery.copying.fetching import Fetcher
+from dynamo.errors import NotReady
 from tests.support.cluster import body_of
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS
 from tests.support.sites import Site, make_sites, settle
@@ -148,6 +150,34 @@ def test_a_site_that_was_built_again_spares_its_old_copies_and_fetches_them(site
     here.resume(mirror, "fetch")
     settle(here)
     assert sorted(here.contents().values()) == [b"empty", b"old", b"old"]
+
+
+def test_a_fetch_that_is_interrupted_brings_no_deleted_file_back(sites, monkeypatch):
+    here, there = sites
+    here.keep_versions()
+    for body in (b"first", b"second"):
+        here.put("file", body)
+    here.ask("DELETE", "/box/file")
+    here.mirror_to(there)
+    settle(here)
+    copies, store = there.history(), Fetcher._store
+    here.restart(wipe=True)
+    here.cluster.pass_time(2)
+    here.make_bucket()
+    here.keep_versions()
+
+    async def store_and_fail(*arguments):
+        await store(*arguments)
+        raise NotReady("The node stops.")
+
+    monkeypatch.setattr(Fetcher, "_store", store_and_fail)
+    mirror = here.mirror_to(there)
+    for _ in range(4):
+        here.resume(mirror, "fetch")
+        here.cluster.pass_time(2)
+        assert (here.get("file").status, there.history()) == (404, copies)
+    settle(here)
+    assert (len(here.history()), here.verify(mirror)) == (3, {})
 
 
 def test_two_buckets_fill_one_and_restart_without_a_false_alarm(sites):

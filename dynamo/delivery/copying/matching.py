@@ -27,6 +27,7 @@ from dynamo.core.delivery.version_plan import (
 from dynamo.core.retention.tags import TAGS, tags_of
 from dynamo.core.versions.file_versions import NULL, is_delete_marker
 from dynamo.core.versions.hybrid_clock import wall_ms_of
+from dynamo.delivery.copying.habits import ENCRYPTION
 from dynamo.delivery.copying.labels import is_copy_of, label_in, label_of, list_omissions, sender_in
 from dynamo.delivery.copying.originals import (
     NO_RECORD,
@@ -39,6 +40,7 @@ from dynamo.delivery.copying.originals import (
     Wanted,
     explain_failure,
     explain_ruling,
+    is_outage,
     join_mismatches,
 )
 from dynamo.delivery.copying.reading_back import ContentCheck, describe_head, describe_listed
@@ -47,6 +49,7 @@ from dynamo.delivery.copying.remote_bucket import (
     Listed,
     RemoteBucket,
     StoreRefused,
+    etag_in,
 )
 from dynamo.delivery.copying.uploading import Uploader
 from dynamo.delivery.exchange import TargetAnswer
@@ -66,6 +69,8 @@ CUSTOMER_KEY = (
     "The file is encrypted under a key that its owner keeps (SSE-C). Only another cluster of this "
     "store can take such a file."
 )
+
+_MD5 = re.compile("[0-9a-f]{32}")
 
 _FLAWED = "flawed"
 """Stands for the label of a copy that a repair replaces."""
@@ -131,9 +136,10 @@ class Matching:
                     return first
             raise DeliveryFailed("The file or its copy has changed each time it was sent.")
         except DynamoError as error:
-            if isinstance(error, DeliveryFailed) and error.is_down:
+            size = self._sizes.get(wanted.key, 0)
+            if is_outage(error, size):
                 raise
-            return explain_failure(error, self._sizes.get(wanted.key, 0))
+            return explain_failure(error, size)
 
     async def _is_there(self, wanted: Wanted) -> bool:
         return _current_of(await self.originals.read(wanted)) is not None
@@ -202,6 +208,9 @@ class Matching:
         head = head or await self._target.head(original.key, id_there)
         if not is_copy_of(original, head):
             return Mismatch("different", reason="It has another size.")
+        etags = {original.version.etag, etag_in(head).lower()}
+        if len(etags) > 1 and all(map(_MD5.fullmatch, etags)) and ENCRYPTION not in head.headers:
+            return Mismatch("different", reason="It has another MD5.")
         if names := list_omissions(original, head):
             return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
         return None

@@ -41,6 +41,7 @@ from dynamo.delivery.copying.originals import (
     Wanted,
     explain_failure,
     explain_ruling,
+    is_outage,
     join_mismatches,
 )
 from dynamo.delivery.copying.reading_back import ContentCheck
@@ -213,7 +214,8 @@ class Offering:
             reason = await self.contents.explain(state, id_there)
         if not reason:
             return None
-        is_left = self.task == "compare" or (reply.has_other_notes and self.greeting.has_mirrors)
+        may_come_back = reply.has_other_notes and self.greeting.has_mirrors
+        is_left = self.task == "compare" or may_come_back or not self.greeting.now_ms
         if is_left:
             self._note(state.key, Mismatch("different", reason=reason))
         return None if is_left else _Wish(Wanted(state.key), state, reply.stamp, is_forced=True)
@@ -270,7 +272,7 @@ class Offering:
         try:
             return await work
         except DynamoError as error:
-            if isinstance(error, DeliveryFailed) and error.is_down:
+            if is_outage(error, state.version.size):
                 raise
             self._note(state.key, explain_failure(error, state.version.size))
             return None

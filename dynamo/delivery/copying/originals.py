@@ -12,11 +12,13 @@ from dynamo.coordinator.coordinator import STRICT, Coordinator
 from dynamo.coordinator.listing import FETCH, MergedScan
 from dynamo.coordinator.requests import ReadResult
 from dynamo.coordinator.secrets.encryption import KEY_META
+from dynamo.core.delivery.backlog import SMALL_BYTES
 from dynamo.core.delivery.last_copies import Copy, Known, Risk, Ruling
 from dynamo.core.feed.copies import last_stamp
 from dynamo.core.versions.bucket import Bucket
 from dynamo.core.versions.file_versions import NULL, stamp_of, version_id_of, versioning_of
 from dynamo.core.versions.record import DECIDED, Record, Version
+from dynamo.delivery.copying.refusals import StoreRefused
 from dynamo.delivery.targets import DeliveryFailed
 from dynamo.errors import DynamoError, NotReady
 
@@ -92,6 +94,18 @@ def explain_ruling(
         risk=risk,
         at_risk=(copy,) if risk else (),
     )
+
+
+def is_outage(error: DynamoError, size: int) -> bool:
+    """Return True if the failure of a file of this size is one of the whole store.
+
+    A store that has no room for a large file may still take small ones, and deletes.
+    """
+    is_full = isinstance(error, StoreRefused) and (
+        error.status == 507 or "QuotaExceeded" in error.store_code
+    )
+    is_down = isinstance(error, DeliveryFailed) and error.is_down
+    return is_down and not (is_full and size > SMALL_BYTES)
 
 
 def explain_failure(error: DynamoError, size: int) -> Mismatch:

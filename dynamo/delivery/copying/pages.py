@@ -43,7 +43,7 @@ class Sides:
             return True
         if top is None:
             return bool(own)
-        if caution.spots and len(self.there) > len(self.here):
+        if len(self.there) > len(self.here) and (caution.spots or caution.deletes == "all"):
             return True
         if current is None:
             return not top.is_marker and (caution.deletes != "none" or bool(caution.spots))
