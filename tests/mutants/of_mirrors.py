@@ -32,7 +32,7 @@ MUTANTS = (
         (),
         (
             Edit(
-                "dynamo.delivery.copying.memory:MirrorMemory.announce",
+                "dynamo.delivery.copying.memory:MirrorMemory._save_announced",
                 'self._save("sent", until_ms)',
                 'self._save("sent", 1)',
             ),

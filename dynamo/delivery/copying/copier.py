@@ -260,21 +260,23 @@ class Copier:
 
     async def find_abilities(self, *, is_fresh: bool = False) -> Abilities:
         """Return what the other bucket can do. Raise `DeliveryFailed` if it cannot be used."""
-        async with self._looking:
-            bucket = await self.coordinator.find_bucket(self.bucket.name)
-            if bucket.bucket_id != self.bucket.bucket_id:
-                raise NotReady("The bucket was deleted and made again.")
-            now = self.target.clock.seconds()
-            is_old = is_fresh or now >= self._recheck_at
-            if self._abilities is None or is_old or bucket != self.bucket:
-                self._recheck_at, self.bucket = 0.0, bucket
-                same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
-                self.mirror = next(same, self.mirror)
-                try:
-                    self._abilities = await prepare(
-                        self.coordinator, bucket, self.mirror.remote, self.target
-                    )
-                except StoreRefused as error:
-                    raise DeliveryFailed(str(error), is_down=True) from None
-                self._recheck_at = now + RECHECK_S
-            return self._abilities
+        return await self._looking.run(self._look, is_fresh)
+
+    async def _look(self, is_fresh: bool) -> Abilities:
+        bucket = await self.coordinator.find_bucket(self.bucket.name)
+        if bucket.bucket_id != self.bucket.bucket_id:
+            raise NotReady("The bucket was deleted and made again.")
+        now = self.target.clock.seconds()
+        is_old = is_fresh or now >= self._recheck_at
+        if self._abilities is None or is_old or bucket != self.bucket:
+            self._recheck_at, self.bucket = 0.0, bucket
+            same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
+            self.mirror = next(same, self.mirror)
+            try:
+                self._abilities = await prepare(
+                    self.coordinator, bucket, self.mirror.remote, self.target
+                )
+            except StoreRefused as error:
+                raise DeliveryFailed(str(error), is_down=True) from None
+            self._recheck_at = now + RECHECK_S
+        return self._abilities

@@ -127,24 +127,26 @@ class MirrorSender:
 
     async def _open(self) -> None:
         """Take up the findings, and note the time in which this side has sent nothing."""
+        await self._opening.run(self._take_up)
+
+    async def _take_up(self) -> None:
         copier = self.copier
-        async with self._opening:
-            if not self._is_open:
-                self._findings = await copier.memory.load_findings()
-            abilities = await copier.find_abilities()
-            if not self._is_open:
-                if abilities.greeting is None:
-                    # Such a store tells whole seconds. All old copies must lie in an earlier one.
-                    await deferLater(copier.target.clock, 1.0)
-                    abilities = await copier.find_abilities(is_fresh=True)
-                # Whatever arrived there before `abilities` was announced before these two reads.
-                announced_ms = await copier.memory.load_announced_ms()
-                self._findings = await copier.memory.load_findings()
-                self._begin(abilities, announced_ms)
-            has_changed = self._note_way(abilities)
-            if has_changed or not self._is_open:
-                await self._save()
-                self._is_open = True
+        if not self._is_open:
+            self._findings = await copier.memory.load_findings()
+        abilities = await copier.find_abilities()
+        if not self._is_open:
+            if abilities.greeting is None:
+                # Such a store tells whole seconds. All old copies must lie in an earlier one.
+                await deferLater(copier.target.clock, 1.0)
+                abilities = await copier.find_abilities(is_fresh=True)
+            # Whatever arrived there before `abilities` was announced before these two reads.
+            announced_ms = await copier.memory.load_announced_ms()
+            self._findings = await copier.memory.load_findings()
+            self._begin(abilities, announced_ms)
+        has_changed = self._note_way(abilities)
+        if has_changed or not self._is_open:
+            await self._save()
+            self._is_open = True
 
     def _begin(self, abilities: Abilities, announced_ms: int) -> None:
         findings, mirror = self._findings, self.copier.mirror
