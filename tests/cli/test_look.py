@@ -126,10 +126,10 @@ def test_where_shows_each_copy(store: FakeStore) -> None:
     store.prepare("GET /v1/ring/photos/cat", Reply(200, told))
     assert run_command("where", "photos/cat", url=store.url).stdout == (
         "COPY  NODE  STATE             FILE\n"
-        "1     n1    has it            3.4 MB  today 07:37\n"
-        "2     n4    has an older one  3.4 MB  2027-01-14 07:37\n"
+        "1     n1    has it            3.4 MB  today 07:37:00\n"
+        "2     n4    has an older one  3.4 MB  2027-01-14 07:37:00\n"
         "3     n3    is away           n5 keeps its copy meanwhile\n"
-        "+     n5    has it            3.4 MB  today 07:37\n"
+        "+     n5    has it            3.4 MB  today 07:37:00\n"
     )
 
 
