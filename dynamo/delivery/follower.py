@@ -396,10 +396,17 @@ class Follower:
 
     @asynccontextmanager
     async def _take_turn(self, limit: DeferredSemaphore) -> AsyncIterator[None]:
-        async with limit:
+        await limit.acquire()
+        try:
             # If a thousand waiting calls failed at once, each would start the next, ever deeper.
             await deferLater(self._clock, 0.0)
             yield
+        except BaseException as error:
+            # If the node is collected as garbage, those that wait for a turn are closed too.
+            if not isinstance(error, GeneratorExit):
+                limit.release()
+            raise
+        limit.release()
 
     def _explain(self, error: BaseException | None) -> str:
         """Return a sentence about an error. Log one that nobody has foreseen."""

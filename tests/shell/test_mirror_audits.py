@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 from collections import Counter
 
 import pytest
+from twisted.logger import capturedLogs
 
 from dynamo.delivery import follower, service
 from dynamo.delivery.copying import copier, listing, pages
@@ -178,3 +180,16 @@ def test_a_file_for_which_the_store_has_no_room_is_refused_and_others_pass(sites
         3,
         ["small"],
     )
+
+
+def test_mirrors_that_wait_for_turns_log_nothing_when_they_are_collected(monkeypatch):
+    monkeypatch.setattr(copier, "RESOURCE", "unknown")
+    here, there = make_sites(1, 1)
+    for prefix in "abcdef":
+        here.put(prefix)
+        here.mirror_to(there, prefix=prefix)
+    here.cluster.pass_time(0.3)
+    with capturedLogs() as events:
+        del here, there
+        gc.collect()
+    assert [event for event in events if "log_failure" in event] == []

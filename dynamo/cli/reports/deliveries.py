@@ -5,16 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-import msgspec
-
 from dynamo.cli.terminal import print_table, print_text
 from dynamo.cli.words import MISSING, names, number, plural, span
-from dynamo.core.delivery.deliveries import (
-    DeliveryStatus,
-    explain_holding,
-    offer_ways_out,
-    spoken_examples,
-)
 
 Json = Mapping[str, Any]
 
@@ -86,14 +78,18 @@ def name_refused(delivery: Json) -> tuple[str, str]:
     """Return the number of the refused files in words, and some of their names."""
     count = "more than " * delivery.get("has_more_refused", False)
     count += plural(delivery["refused"], "file")
-    return count, spoken_examples(delivery["refused_keys"], delivery["refused"])
+    keys = delivery["refused_keys"]
+    return count, names(keys) if delivery["refused"] <= len(
+        keys
+    ) else f"{', '.join(keys)} and others"
 
 
 def _failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
-        status = msgspec.convert(delivery, DeliveryStatus)
-        yield f"The {_target(delivery)} waits for you. {explain_holding(status)}"
-        yield offer_ways_out(status)
+        # Unless something else fails, the node's sentence has the files and both ways out.
+        short = f"It holds {plural(delivery['held'], 'file')}. `dynamo doctor` says what to do."
+        why = short if delivery["failing_since_ms"] else delivery["last_error"]
+        yield f"The {_target(delivery)} waits for you. {why}"
     if delivery["failing_since_ms"]:
         verb = "waits" if delivery["is_unreadable"] else "fails"
         yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
