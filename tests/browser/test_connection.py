@@ -174,8 +174,10 @@ def test_the_first_page_needs_few_files_and_says_that_it_loads(show: Open) -> No
     page = show(MadeUpCluster(5))
     page.wait("document.querySelector('.ring .place')")
     assert len({url for url in page.requested if "/console/" in url}) <= 4
+    origin = page.js("location.origin")
+    page.go("about:blank")  # A console that is drawing would fail when its scripts are stopped.
     page.call("Emulation.setScriptExecutionDisabled", value=True)
-    page.go(page.js("location.origin") + "/?again")
+    page.go(f"{origin}/?again")
     assert "Loading the console…" in page.text()
 
 
