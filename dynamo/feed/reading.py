@@ -221,8 +221,7 @@ class FeedReader:
         """Look at the files of a page, until it is complete or its time is over."""
         page, until = looker.page, self._clock.seconds() + WORK_S
         while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
-            async with self._turns:
-                page.take(await looker.look(files))
+            page.take(await self._turns.run(looker.look, files))
             await self._sleep(0)  # A node that is alone has not waited for anybody.
 
     async def _read_ahead(self, held: Looker, before: _Outcome, limit: int) -> _Outcome:
