@@ -79,9 +79,8 @@ def name_refused(delivery: Json) -> tuple[str, str]:
     count = "more than " * delivery.get("has_more_refused", False)
     count += plural(delivery["refused"], "file")
     keys = delivery["refused_keys"]
-    return count, names(keys) if delivery["refused"] <= len(
-        keys
-    ) else f"{', '.join(keys)} and others"
+    are_all = delivery["refused"] <= len(keys)
+    return count, names(keys) if are_all else f"{', '.join(keys)} and others"
 
 
 def _failures(delivery: Json) -> Iterator[str]:
