@@ -12,7 +12,7 @@ from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.oracle import INVARIANTS
 from dynamo.sim.shell import Cluster
-from dynamo.sim.world.world import API_PORT
+from dynamo.sim.world.world import API_PORT, S3_PORT
 
 KEY = "k"
 
@@ -21,7 +21,7 @@ class Stage(Cluster):
     """A cluster whose clients have one file. With `s3`, its bucket is like those that S3 makes."""
 
     def __init__(self, size: int, *, s3: bool = False, versioning: bool = False) -> None:
-        super().__init__(size, cluster={"partitions": 1})
+        super().__init__(size, cluster={"partitions": 1}, listen={"s3": S3_PORT})
         self.bucket = "s3" if s3 else "b"
         for host in self.world.hosts.values():
             host.wall.jump(self.world.hosts["n2"].wall() - host.wall())
@@ -66,7 +66,8 @@ class Stage(Cluster):
         """Send the first try of PUT A, and return when only the disk of n1 has it."""
         self.do("n1", b"old")
         self.run(1.5)
-        commits, first = [], self.send("n1", b"A", try_of(b"A", 1), **more)
+        commits = self.rows_of_n1 = []
+        first = self.send("n1", b"A", try_of(b"A", 1), **more)
         drive = self.world.hosts["n1"].drive
         drive.on_commit = lambda changes: commits.extend(changes.get("records", ()))
         self.world.schedule.run_while(lambda: not commits, self.world.schedule.now + 5)
@@ -151,6 +152,20 @@ def test_a_deleted_file_stays_deleted_when_a_node_comes_back_with_a_twin(error_s
     s.delete(KEY, at="n2")
     s.come_back()
     assert s.shown() == set()
+
+
+def test_a_version_that_one_owner_has_stays_deleted() -> None:
+    """A listing may show such a version, although a read of a majority misses it."""
+    s = Stage(3, s3=True, versioning=True)
+    s.die_in_a_put(is_repeated=False)
+    lone = re.search(rb"#([0-9a-f]{24})", b" ".join(s.rows_of_n1))[1].decode()
+    place, got = (s.world.hosts["n2"].machine.ip, S3_PORT), []
+    request = requests.delete_version("s3", KEY, lone, [])
+    s._client.ask(place, request, seconds=30.0, ending="close").addCallback(got.append)
+    assert s.wait(got).status == 204
+    s.come_back()
+    s.run(30)
+    assert s.shown() == {b"old"}
 
 
 def test_the_version_of_a_retry_stays_beside_that_of_a_clock_that_is_ahead() -> None:

@@ -7,9 +7,11 @@ removes it for good, unless a lock protects it.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from xml.etree import ElementTree
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.api.access.condition_values import show_to_policy
 from dynamo.api.parameters import read_attempt
@@ -28,7 +30,7 @@ from dynamo.api.s3.uploads import read_document, refuse_unsupported
 from dynamo.api.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.api.server.errors import Answer
 from dynamo.coordinator.bodies.unfinished_uploads import gather
-from dynamo.coordinator.requests import require_recent_read
+from dynamo.coordinator.requests import ReadResult, require_recent_read
 from dynamo.coordinator.versioning.version_changes import remove_version
 from dynamo.core.retention.object_lock import can_lock
 from dynamo.core.versions.bucket import BucketProperties
@@ -121,7 +123,7 @@ async def _delete_version(
     attempt = read_attempt(call.request)
     left = require_recent_read(store.coordinator.buckets.clock, call.request.has_client_left)
     try:
-        found = await store.coordinator.get(call.bucket, key, options=READS, version_id=version_id)
+        found = await _find_version(store, call.bucket, key, version_id)
     except QuorumNotMet as error:
         if expected is not None:
             raise
@@ -149,6 +151,20 @@ async def _delete_version(
     if can_lock(properties):
         await _require_gone(store, call.bucket, key, version_id, bypass=bypass)
     return Deleted(version_id)
+
+
+async def _find_version(store: S3Store, bucket: str, key: str, version_id: str) -> ReadResult:
+    """Read a version that is to be deleted. Raise `QuorumNotMet` if it may be on a silent owner.
+
+    A listing may have shown a version that only one owner has, because its write is under way or
+    has failed. If the delete missed it, the version would come back.
+    """
+    get = partial(store.coordinator.get, bucket, key, version_id=version_id)
+    found = await get(options=READS)
+    owners = store.coordinator.terms(found.bucket, READS, "read").n
+    if found.record.has_history() or version_id == NULL or len(found.replicas) >= owners:
+        return found
+    return await get(options=replace(READS, r=owners))
 
 
 def _is_replaceable(properties: BucketProperties, version_id: str) -> bool:
