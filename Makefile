@@ -53,7 +53,7 @@ offline: $(STAMP)
 # because some of them measure time.
 live: $(STAMP)
 	$(BIN)/python -m pytest -n $$((2 * $$(getconf _NPROCESSORS_ONLN))) --dist loadfile \
-		-m "not long" --durations=30 $(LIVE)
+		--no-loadscope-reorder -m "not long" --durations=30 $(LIVE)
 
 test-long: $(STAMP) ## the longest tests, and more and new examples for property tests
 	$(BIN)/python -m pytest -m "long or hypothesis" --hypothesis-profile=all
@@ -172,7 +172,7 @@ $(STAMP): setup.py
 	echo "Installing into $(VENV) with $$($$python --version); this takes a minute..."; \
 	start=$$(date +%s); \
 	"$$python" -m venv --clear $(VENV); \
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile \
 		--config-settings editable_mode=compat --editable '.[dev]'; \
 	touch $@; \
 	echo "Installed in $$(( $$(date +%s) - start )) s."

@@ -56,7 +56,7 @@ setup(
             *SIM,
             "pytest>=8.3",
             "pytest-twisted>=1.14.3",
-            "pytest-xdist>=3.6",
+            "pytest-xdist>=3.8",
             # Other versions draw other examples, and `make test` must be the same everywhere.
             "hypothesis>=6.177.3,<6.177.4",
             "import-linter>=2.1",

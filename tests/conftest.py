@@ -38,6 +38,11 @@ def pytest_configure() -> None:
     gc.set_threshold(50_000, 20, 50)
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Begin with the upgrades. They take minutes, and nothing else would run beside their end."""
+    items.sort(key=lambda item: not item.path.name.startswith("test_upgrade"))
+
+
 def pytest_collection_finish() -> None:
     """Let the garbage collector skip what was imported and collected.
 

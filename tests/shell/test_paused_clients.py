@@ -68,10 +68,12 @@ class Uploads:
         assert (self.budget.used, self.spooled()) == (0, None)
 
     def spooled(self) -> bytes | None:
-        """Return the content of the spool's file, None if there is none."""
+        """Return the end of the spool's file, None if there is none."""
         for link in Path("/proc/self/fd").iterdir():
             if link.exists() and str(link.readlink()).startswith(str(self.folder)):
-                return link.read_bytes()[-CHUNK_BYTES:]
+                with link.open("rb") as file:
+                    file.seek(max(0, link.stat().st_size - CHUNK_BYTES))
+                    return file.read()
         return None
 
 

@@ -117,10 +117,12 @@ class Client:
         headers: Mapping[str, str | bytes] | None = None,
     ) -> Response:
         """Send a request and return its answer, which must come at once."""
-        already = len(self.responses())
+        self._settle()
+        earlier = len(self.wire.value())
         self.send(request_bytes(method, path, body, headers))
         self._methods.append(method)
-        return self.responses()[already]
+        self._settle()
+        return read_responses(self.wire.value()[earlier:], [method])[0]
 
     def _settle(self) -> None:
         """Let the channel handle all pipelined requests that are due."""
