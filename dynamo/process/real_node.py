@@ -78,8 +78,7 @@ def run_aside(reactor: Any) -> Run:
 
 
 def collect_rarely() -> None:
-    """Make garbage collections rarer. This saves a tenth of the time to import the node, and
-    several per cent of the time of a PUT."""
+    """Make garbage collections rare. This saves a tenth of the time to import the node."""
     gc.set_threshold(20_000, 20, 50)
 
 
@@ -87,3 +86,6 @@ def freeze_objects() -> None:
     """Hide the present objects from the garbage collector. They live as long as the process."""
     gc.collect()
     gc.freeze()
+    # Werkzeug leaves a cycle for each request. It is cheapest to collect while it is still in the
+    # processor's cache. Objects that survive this are seldom looked at again.
+    gc.set_threshold(2_000, 200, 50)
