@@ -244,7 +244,7 @@ async def running(
 @pytest.mark.parametrize(
     "secret", [None, pytest.param(SECRET, marks=pytest.mark.long, id="secret")]
 )
-@each_release()
+@each_release(long_before=CONDITIONAL_WRITES)
 @pytest_twisted.ensureDeferred
 async def test_clients_do_not_notice_an_upgrade(
     tmp_path: Path, release: Release, secret: str | None

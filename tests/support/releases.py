@@ -78,10 +78,19 @@ RELEASES = (
 )
 
 
-def each_release(since: int = FIRST.protocol, before: int = sys.maxsize) -> pytest.MarkDecorator:
-    """Run a test with each `release` whose protocol is in this range."""
-    chosen = [release for release in RELEASES if since <= release.protocol < before]
-    return pytest.mark.parametrize("release", chosen, ids=[release.name for release in chosen])
+def each_release(
+    since: int = FIRST.protocol, before: int = sys.maxsize, long_before: int = 0
+) -> pytest.MarkDecorator:
+    """Run a test with each `release` whose protocol is in this range.
+
+    With a protocol below `long_before`, the test has the mark `long`.
+    """
+    chosen = [
+        pytest.param(each, id=each.name, marks=[pytest.mark.long] * (each.protocol < long_before))
+        for each in RELEASES
+        if since <= each.protocol < before
+    ]
+    return pytest.mark.parametrize("release", chosen)
 
 
 def run_python(code: Path, *arguments: str, **environment: str) -> str:
