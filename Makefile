@@ -61,7 +61,8 @@ test-long: $(STAMP) ## the longest tests, and more and new examples for property
 quick: $(STAMP) ## linters, types and the quick tests of the core, in under a minute
 	$(BIN)/ruff check .
 	$(BIN)/mypy
-	$(BIN)/python -m pytest -n auto --dist worksteal -m "not slow" tests/core
+	$(BIN)/python -m pytest -n auto --dist worksteal -m "not slow" tests/kernel/model tests/kernel/ring \
+		tests/kernel/quorum tests/kernel/gossip tests/kernel/wire tests/config tests/text
 
 mutants: $(STAMP) ## does the simulator find every seeded fault (ARGS="--only NAME")
 	@$(BIN)/python -m tests.mutants $(ARGS)

@@ -17,7 +17,10 @@ setup(
     long_description_content_type="text/markdown",
     license="MIT",
     packages=[*find_packages(include=["dynamo", "dynamo.*"]), "twisted.plugins"],
-    package_data={"dynamo": ["py.typed", "console/*", "console/vendor/*"]},
+    package_data={
+        "dynamo": ["py.typed"],
+        "dynamo.features.console": ["static/*", "static/vendor/*"],
+    },
     # pipx and uv put only this package's commands on the PATH, so it names that of Twisted too.
     entry_points={
         "console_scripts": ["dynamo=dynamo.cli:main", "twistd=twisted.scripts.twistd:run"]

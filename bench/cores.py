@@ -31,7 +31,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.nodes import Process, free_port, start_nodes, stop_all
 from bench.s3 import ADMIN, PROPERTIES, bearer, make_key
-from dynamo.core.access.signature_v4 import make_link
+from dynamo.features.access.rules.signature_v4 import make_link
 
 CLIENTS, SIZE = 32, 4096
 PUTS_MAX = 15_000

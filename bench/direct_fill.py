@@ -24,14 +24,14 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from twisted.internet.defer import Deferred
 
 from bench.clients import body_of, filler
-from dynamo.background.packing import Packing
-from dynamo.core.versions.hybrid_clock import LOGICAL_BITS
-from dynamo.core.versions.record import Record, make_draft
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.record import Record, make_draft
+from dynamo.kernel.repair.packing import Packing
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.records.record_rows import decode
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.sim.world.history import etag_of
 from dynamo.sim.world.memory_chunks import MemoryChunks
-from dynamo.storage.disk.lmdb import LmdbEngine
-from dynamo.storage.records.record_rows import decode
-from dynamo.storage.records.row_keys import BASE_BYTES
 from tests.support.disk import build_records, now
 
 AT_ONCE = 1000

@@ -29,7 +29,7 @@ import attrs
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from dynamo.core.swim.settings import LAN, PROFILES, GossipSettings
+from dynamo.kernel.gossip.swim.settings import LAN, PROFILES, GossipSettings
 from tests.support.swim_network import SwimNetwork
 
 PLAIN = attrs.evolve(LAN, lifeguard=False)

@@ -21,7 +21,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.many import share_rings
-from dynamo.core.ring.hosts import by_host, host_of, hosts_of
+from dynamo.kernel.hosts import by_host, host_of, hosts_of
 from dynamo.sim.node_logs import silence
 from dynamo.sim.shell import Cluster, RequestFailed
 from tests.support.swim_network import SwimNetwork

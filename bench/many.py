@@ -42,15 +42,20 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.api.node_metrics import why_not_ready
-from dynamo.cluster.layout import ring_cache
 from dynamo.config import Config
-from dynamo.core.layout.layout import Layout
-from dynamo.core.ring.ring import Ring, RingMember
-from dynamo.core.swim.member import MemberId
-from dynamo.core.swim.messages import State
-from dynamo.core.versions.bucket import BucketProperties
-from dynamo.replica.remote import RemoteReplica
+from dynamo.kernel.gossip.swim.member import MemberId
+from dynamo.kernel.gossip.swim.messages import State
+from dynamo.kernel.membership.layout import ring_cache
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.peers.remote import RemoteReplica
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.state.layout_store import LayoutStore
+from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.row_codec import LAYOUT
+from dynamo.ops.metrics.gauges import why_not_ready
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.node_logs import silence
@@ -60,11 +65,6 @@ from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.reactor import Reactor, current
 from dynamo.sim.world.udp import DatagramPort
 from dynamo.sim.world.world import API_PORT, World
-from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.state.layout_store import LayoutStore
-from dynamo.storage.state.node_state import NodeState
-from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.row_codec import LAYOUT
 
 OBJECTS = 20
 SEEDS = 3

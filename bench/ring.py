@@ -18,7 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from dynamo.core.ring.ring import Ring, RingMember
+from dynamo.kernel.ring.ring import Ring, RingMember
 
 COPIES = 3
 ROWS = [

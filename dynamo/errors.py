@@ -33,7 +33,7 @@
 
 Errors of a single part, such as a wrong configuration, are defined there. `code` is the word that
 clients can rely on, and `str(error)` is the text for people.
-`dynamo.api.server.errors` maps errors to HTTP statuses. `dynamo.wire.error_codec` sends them
+`dynamo.http.errors` maps errors to HTTP statuses. `dynamo.kernel.wire.error_codec` sends them
 between nodes.
 """
 

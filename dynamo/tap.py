@@ -1,7 +1,7 @@
 """The `twistd dynamo` command: it turns the command line into a service that twistd runs.
 
 The service has the node itself, or the supervisor of its processes if there are several
-(`dynamo.host`).
+(`dynamo.features.multicore`).
 
 If the configuration is wrong, the command prints one line on stderr and ends with status 1. This
 happens before twistd becomes a daemon or opens the log.
@@ -25,16 +25,16 @@ from twisted.logger import ILogObserver, globalLogPublisher
 from twisted.python import usage
 from twisted.python.components import Componentized
 
-from dynamo import log, long_turns
+from dynamo import log
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
 from dynamo.config.environment import locate, variable_of
 from dynamo.config.first_start import prepare
 from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.config.yaml_file import NO_FILE
-from dynamo.core.problems.snapshot import Problem
 from dynamo.errors import DynamoError
-from dynamo.host.directories import find_used
+from dynamo.features.multicore.directories import find_used
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import (
     NODE_CLOCK,
     collect_rarely,
@@ -45,7 +45,8 @@ from dynamo.process.real_node import (
 )
 from dynamo.process.restart import RESTART_S, Restarter, end_on_signals_as_init, twistd_command
 from dynamo.process.service_manager import ServiceManager
-from dynamo.signals import heed_signals
+from dynamo.process.signals import heed_signals
+from dynamo.runtime import stalls
 
 if TYPE_CHECKING:
     from dynamo.node import Node
@@ -141,7 +142,7 @@ class NodeService(MultiService):
     def startService(self) -> None:
         self._heed()
         self._restarter.heed_fatal_signals()
-        long_turns.watch.start(NODE_CLOCK)
+        stalls.watch.start(NODE_CLOCK)
         try:
             super().startService()
         except SystemExit as refused:
@@ -314,8 +315,8 @@ def _heed_further_members(node: Node) -> None:
 
 def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:
     """Return the service of a node whose members run in processes of their own."""
-    from dynamo.host.log_relay import LogRelay
-    from dynamo.host.supervisor import STOP_S, HostSupervisor
+    from dynamo.features.multicore.log_relay import LogRelay
+    from dynamo.features.multicore.supervisor import STOP_S, HostSupervisor
 
     if sys.platform != "linux":
         raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")

@@ -13,6 +13,10 @@ from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
 
 PYTHON = sorted([*MODULES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")])
 FUNCTION_LINES_MAX = 50
+WITHOUT_REACTOR = (
+    *(f"dynamo/kernel/{part}/" for part in ("model", "ring", "gossip", "wire", "coordinator")),
+    "dynamo/tap.py",
+)
 NO_REACTOR = """
 import importlib, sys
 for name in sys.argv[1:]:
@@ -94,12 +98,12 @@ def test_no_generator_coroutines_and_no_reminders_of_unfinished_work() -> None:
     assert found == []
 
 
-def test_importing_core_coordinator_and_tap_installs_no_reactor() -> None:
+def test_importing_rules_coordinator_and_tap_installs_no_reactor() -> None:
     """A program that imports the node can still choose its own reactor."""
     names = [
         module(path)
         for path in MODULES
-        if path.relative_to(ROOT / "dynamo").parts[0] in ("core", "coordinator", "tap.py")
+        if path.relative_to(ROOT).as_posix().startswith(WITHOUT_REACTOR)
     ]
     done = subprocess.run(
         [sys.executable, "-c", NO_REACTOR, *names],

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.api.console_scripts import join_scripts
+from dynamo.features.console.scripts import join_scripts
 
-CONSOLE = Path(__file__).parents[1] / "dynamo" / "console"
+CONSOLE = Path(__file__).parents[1] / "dynamo/features/console/static"
 MODULES = sorted(CONSOLE.glob("*.js"))
 LINES_MAX = 300
 IMPORT = re.compile(r'(?:from|import) "([^"]+)"')

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from dynamo.config import Address, Config, load
-from dynamo.host.supervisor import STOP_S
+from dynamo.features.multicore.supervisor import STOP_S
 
 ROOT = Path(__file__).parent.parent
 DOCKERFILE = (ROOT / "Dockerfile").read_text()

@@ -17,7 +17,7 @@ import yaml
 
 from dynamo.cli.rollout.__main__ import command as rollout
 from dynamo.config import Config, load
-from dynamo.wire.node_info import DiskSpace
+from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.s3 import S3Cluster
 
 CONF = Path(__file__).parent.parent / "conf"

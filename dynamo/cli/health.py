@@ -10,11 +10,11 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from http.client import HTTPException
 from typing import Any
 
-from dynamo.cli.failure import BAD, NOT_ALLOWED, WARN, Failure
-from dynamo.cli.node_client import NodeAnswer, NodeClient
-from dynamo.cli.session import Session
-from dynamo.cli.threads import work_on
-from dynamo.cli.words import epoch, names, plural, printable, span
+from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.session import Session
+from dynamo.client.threads import work_on
+from dynamo.client.words import epoch, names, plural, printable, span
 
 Json = Mapping[str, Any]
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from http.client import HTTPException
 from typing import TYPE_CHECKING, NamedTuple
 
-from dynamo.cli.session import Session
-from dynamo.cli.words import names, printable, size, span
+from dynamo.client.session import Session
+from dynamo.client.words import names, printable, size, span
 
 if TYPE_CHECKING:
     from dynamo.config import Config

@@ -8,8 +8,8 @@ from importlib import import_module
 import click
 
 from dynamo import __version__
-from dynamo.cli.session import Session
-from dynamo.cli.verb_names import no_such_verb
+from dynamo.client.session import Session
+from dynamo.client.verb_names import no_such_verb
 
 SECTIONS = {
     "Look": ("status", "doctor", "watch", "where"),
@@ -21,11 +21,17 @@ SECTIONS = {
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
 
-PACKAGES = {
-    **dict.fromkeys(("init", "start", "invite", "expand", "demo"), "setup"),
-    **dict.fromkeys(("mirror", "remote"), "mirrors"),
+MODULES = {
+    **{name: f"dynamo.cli.setup.{name}" for name in ("init", "start", "invite", "expand", "demo")},
+    "connect": "dynamo.features.s3.verbs.connect",
+    "key": "dynamo.features.access.verbs.key",
+    "link": "dynamo.features.access.verbs.link",
+    "mirror": "dynamo.features.mirrors.verbs.mirror",
+    "remote": "dynamo.features.mirrors.verbs.remote",
+    "restore": "dynamo.features.restore.verb",
+    "versions": "dynamo.features.versioning.verb",
 }
-"""The verbs that are in another package instead, such as `dynamo.cli.setup`."""
+"""The modules of the verbs that are not in `dynamo.cli.verbs`."""
 
 
 class VerbGroup(click.Group):
@@ -37,8 +43,7 @@ class VerbGroup(click.Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in self.list_commands(ctx):
             return None
-        package = PACKAGES.get(name, "verbs")
-        verb: click.Command = import_module(f"dynamo.cli.{package}.{name}").command
+        verb: click.Command = import_module(MODULES.get(name, f"dynamo.cli.verbs.{name}")).command
         return verb
 
     def resolve_command(

@@ -18,7 +18,7 @@ from dynamo.config.first_start import other_seeds, with_secret
 from dynamo.config.schema import Address, ClusterConfig, Config
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.seed_inquiry import is_certified_by, open_cluster_name
-from dynamo.wire.member_certificates import authority
+from dynamo.kernel.wire.member_certificates import authority
 
 ADOPTED = "adopted_name"
 """The file in the folder of secrets with the name that a node has taken from its seeds."""

@@ -20,7 +20,7 @@ from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import NOT_REPLACED, RULES, is_file, is_secret, is_text, shown
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import Written
-from dynamo.core.input.text import has_variable
+from dynamo.text.text import has_variable
 
 _OF_TEXTS = (
     (r"^[“”„‘’«»]|[“”‘’«»]$", "has curly quotes, which become part of it; leave them out"),

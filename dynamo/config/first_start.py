@@ -6,8 +6,8 @@
   or with a weak one, the node does the same (`dynamo.config.seed_inquiry`).
 - A node that was used before starts as it did then. Its log says what is missing.
 
-If only this machine can reach a node, none of this happens. `dynamo.node.access_setup` does what
-has to wait until the node has joined.
+If only this machine can reach a node, none of this happens. `dynamo.features.access.setup` does
+what has to wait until the node has joined.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from pathlib import Path
 import attrs
 import msgspec
 
+from dynamo.config.client_certificates import client_authorities
 from dynamo.config.schema import Address, Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
+from dynamo.config.secret_strength import entropy_bits, is_weak
 from dynamo.config.seed_inquiry import SeedNews, ask_seeds
-from dynamo.core.access.secret_strength import entropy_bits, is_weak
-from dynamo.wire.client_certificates import client_authorities
-from dynamo.wire.member_certificates import authority
+from dynamo.kernel.wire.member_certificates import authority
 
 MEMBERS = "members.pem"
 """The file in the folder of secrets that a node has as soon as it uses a secret."""

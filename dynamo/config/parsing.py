@@ -32,9 +32,9 @@ from dynamo.config.validation import (
     shown,
 )
 from dynamo.config.webhooks import read_webhooks
-from dynamo.core.input.text import has_variable
-from dynamo.core.input.values import Misread, describe_type, read_values
-from dynamo.core.ring.hosts import PROCESSES_MAX
+from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.text.text import has_variable
+from dynamo.text.values import Misread, describe_type, read_values
 
 PROCESS_BYTES = 100 * 1024**2
 """Memory that `auto` reckons with for each process and for their supervisor, besides bodies."""

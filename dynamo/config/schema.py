@@ -14,14 +14,14 @@ from typing import Annotated, Literal, NamedTuple
 import attrs
 import msgspec
 
-from dynamo.core.admission import TARGET_S
-from dynamo.core.delivery.proxies import Proxies
-from dynamo.core.delivery.webhooks import Webhook
-from dynamo.core.feed.listening import KEEP_S
-from dynamo.core.input.values import RATE, SECONDS, SHARE, SIZE
-from dynamo.core.ring.hosts import host_of, index_of
-from dynamo.core.swim.settings import PROFILES, GossipSettings
 from dynamo.errors import DynamoError
+from dynamo.features.deliveries.rules.proxies import Proxies
+from dynamo.features.feed.rules.listening import KEEP_S
+from dynamo.features.webhooks.rules.webhooks import Webhook
+from dynamo.kernel.background.admission import TARGET_S
+from dynamo.kernel.gossip.swim.settings import PROFILES, GossipSettings
+from dynamo.kernel.hosts import host_of, index_of
+from dynamo.text.values import RATE, SECONDS, SHARE, SIZE
 
 UNKNOWN_SOURCE = "configuration"
 
@@ -105,7 +105,8 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def host(self) -> str:
-        """The name of the host. `name` is that of one of its members (`dynamo.config.members`)."""
+        """The name of the host. `name` is that of one of its members
+        (`dynamo.features.multicore.member_settings`)."""
         return host_of(self.name)
 
     @property
@@ -254,7 +255,7 @@ class GossipConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The section `gossip`: the name of a set of timings, and changes to it.
 
     Each value other than None replaces that of the profile. The fields are explained in
-    `dynamo.core.swim.settings.GossipSettings`.
+    `dynamo.kernel.gossip.swim.settings.GossipSettings`.
     """
 
     profile: Literal["lan", "wan", "local"] = "lan"

@@ -31,7 +31,7 @@ from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import has_mark, read_secret
 from dynamo.config.validation import check
 from dynamo.config.verbatim import is_verbatim
-from dynamo.storage.disk.files import make_private_folder, remedy, sync_directory
+from dynamo.kernel.storage.disk.files import make_private_folder, remedy, sync_directory
 
 SECRET_BYTES = 32
 MARK_TEXT = "This node has had the secret of its cluster, and does not start without one.\n"

@@ -17,7 +17,7 @@ from typing import TypeVar
 import attrs
 
 from dynamo.config.schema import Address
-from dynamo.wire.member_certificates import certified_name
+from dynamo.kernel.wire.member_certificates import certified_name
 
 PATIENCE_S = 3.0
 SEEDS_MAX = 16

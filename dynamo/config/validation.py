@@ -16,18 +16,18 @@ from typing import Any
 
 import attrs
 
-from dynamo.config.members import PORT_STEP, member_config
 from dynamo.config.schema import Config, ConfigError, GossipConfig, ReplicationConfig
-from dynamo.core.input.text import has_variable
-from dynamo.core.input.values import Misread
-from dynamo.core.ring.hosts import PROCESSES_MAX
-from dynamo.core.swim.member import (
+from dynamo.features.multicore.member_settings import PORT_STEP, member_config
+from dynamo.kernel.gossip.swim.member import (
     IDENTITY_MAX,
     INCARNATION_MAX,
     VERSION_MAX,
     MemberRecord,
     validation_error,
 )
+from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.text.text import has_variable
+from dynamo.text.values import Misread
 
 NAME_BYTES_MAX = 128
 PARTITIONS_MAX = 1 << 16

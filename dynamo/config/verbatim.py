@@ -16,7 +16,7 @@ from typing import Any
 
 from dynamo.config.validation import is_text
 from dynamo.config.variables import expand, find_templates, find_unset
-from dynamo.storage.disk.files import sync_directory
+from dynamo.kernel.storage.disk.files import sync_directory
 
 NOTE = "verbatim"
 HEAD = "# These settings keep the meaning that they had before 0.4.0. See docs/SETTINGS.md.\n"

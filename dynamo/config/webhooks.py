@@ -11,11 +11,11 @@ from typing import Any
 from dynamo.config.schema import ConfigError, Seconds
 from dynamo.config.secret_files import read_secret
 from dynamo.config.validation import NOT_REPLACED, misread, shown
-from dynamo.core.delivery.addresses import parse_url
-from dynamo.core.delivery.webhooks import Webhook
-from dynamo.core.input.pem import read_certificates
-from dynamo.core.input.text import has_variable
-from dynamo.core.input.values import Misread, describe_type, read_values
+from dynamo.features.deliveries.rules.addresses import parse_url
+from dynamo.features.webhooks.rules.webhooks import Webhook
+from dynamo.text.pem import read_certificates
+from dynamo.text.text import has_variable
+from dynamo.text.values import Misread, describe_type, read_values
 
 SECTION = "events.webhooks"
 _EXAMPLE = '{url: "http://192.0.2.7:8080/"}'
@@ -87,7 +87,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
         return value
     if key == "ca":
         # Commands read the configuration too, and the modules for TLS take long to load.
-        from dynamo.delivery.trust import read_authorities
+        from dynamo.features.deliveries.trust import read_authorities
 
         text = read_certificates((base / value).read_bytes())
         read_authorities(text)

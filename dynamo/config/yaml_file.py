@@ -18,8 +18,8 @@ from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_
 from dynamo.config.variables import expand
 from dynamo.config.verbatim import NOTE, find_verbatim, is_verbatim
 from dynamo.config.yaml_text import parse, read_text
-from dynamo.core.delivery.proxies import Proxies
-from dynamo.storage.disk.files import remedy
+from dynamo.features.deliveries.rules.proxies import Proxies
+from dynamo.kernel.storage.disk.files import remedy
 
 NO_FILE = os.devnull
 """The path for a node that has all its settings from the environment."""

@@ -18,14 +18,14 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.api.browser_guard import require_json
-from dynamo.api.json_body import decode_body
-from dynamo.api.server.errors import Answer, json_answer
-from dynamo.api.server.request import Request
-from dynamo.api.server.request_body import read_all
-from dynamo.api.server.site import ApiRoutes
 from dynamo.demo.cluster import DemoCluster
 from dynamo.demo.traffic import Traffic
+from dynamo.http.browser_guard import require_json
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.request_body import read_all
+from dynamo.http.site import ApiRoutes
+from dynamo.rest.json_body import decode_body
 
 BODY_MAX = 1024
 """Bytes that the body of a request may have."""

@@ -24,12 +24,12 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from dynamo.api.server import request_head as heads
-from dynamo.api.server.errors import answer_error
-from dynamo.api.server.request_head import RequestHead
-from dynamo.api.server.site import Site
 from dynamo.demo.processes import NodeProcess
 from dynamo.errors import BadRequest, NotReady
+from dynamo.http import request_head as heads
+from dynamo.http.errors import answer_error
+from dynamo.http.request_head import RequestHead
+from dynamo.http.site import Site
 
 VISITORS_MAX = 200
 """Connections at the same time. A browser opens six."""

@@ -21,7 +21,7 @@ from dynamo.demo.output import Screen
 from dynamo.demo.processes import NodeProcess, twistd_command
 from dynamo.demo.steps import Demo
 from dynamo.process.real_node import use_monotonic_time
-from dynamo.signals import allow_more_stops
+from dynamo.process.signals import allow_more_stops
 
 
 def run(

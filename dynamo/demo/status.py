@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 import attrs
 from rich.text import Text
 
-from dynamo.core.phrases import spoken_count
 from dynamo.demo.processes import KILLED, NodeProcess, State
+from dynamo.text.phrases import spoken_count
 
 WIDE = 72
 """Characters in a line that have room for the addresses of the nodes."""

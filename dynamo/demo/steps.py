@@ -21,9 +21,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater
 
-from dynamo.api.browser_guard import guard_clients
-from dynamo.api.console_api import ConsoleApi
-from dynamo.api.server.site import Site, site
 from dynamo.demo.client import DemoClient, DemoResponse
 from dynamo.demo.cluster import DemoCluster
 from dynamo.demo.demo_api import DemoApi
@@ -34,6 +31,9 @@ from dynamo.demo.processes import NodeProcess, connect_launcher
 from dynamo.demo.samples import BUCKET, GALAXY, galaxy, path_of
 from dynamo.demo.session import DemoSession
 from dynamo.demo.traffic import Traffic
+from dynamo.features.console.api import ConsoleApi
+from dynamo.http.browser_guard import guard_clients
+from dynamo.http.site import Site, site
 
 START_SECONDS = 60.0
 POLL_SECONDS = 0.05

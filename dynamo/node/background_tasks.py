@@ -1,6 +1,6 @@
 """The background tasks of a node: how they are built, connected and run.
 
-The runner steps each task in turn, and gives way to clients (`dynamo.background.runner`).
+The runner steps each task in turn, and gives way to clients (`dynamo.kernel.background.runner`).
 """
 
 from __future__ import annotations
@@ -10,34 +10,34 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from dynamo.api.node_metrics import crowded
-from dynamo.background.housekeeping import BucketCleanup, ChunkSweep, IndexMaintenance
-from dynamo.background.index_retention import IndexRetention
-from dynamo.background.lifecycle import LOOKS_A_DAY, Lifecycle
-from dynamo.background.old_proposals import OldProposals
-from dynamo.background.packing import Packing
-from dynamo.background.rebalance.cleanup import Cleanup
-from dynamo.background.rebalance.disk_recovery import DiskRecovery
-from dynamo.background.rebalance.hint_transfer import HintTransfer
-from dynamo.background.rebalance.ownership_transfer import OwnershipTransfer
-from dynamo.background.rebalance.partition_pull import PartitionPuller
-from dynamo.background.repair.anti_entropy import AntiEntropy
-from dynamo.background.repair.hinted_handoff import HintedHandoff
-from dynamo.background.repair.isolated_files import IsolatedFiles
-from dynamo.background.repair.partition_sync import RepairContext
-from dynamo.background.runner import Runner, Task
-from dynamo.background.tombstone_collector import TombstoneCollector
-from dynamo.coordinator.coordinator import Coordinator
-from dynamo.coordinator.versioning.file_expiry import FileExpiry
-from dynamo.core.layout.data_requirements import TransferReport
-from dynamo.core.repair.progress import RecoveryProgress
-from dynamo.core.versions.actors import random_epoch
-from dynamo.feed.trimming import LogTrimming
-from dynamo.interfaces import Liveness
+from dynamo.features.conditions.old_proposals import OldProposals
+from dynamo.features.conditions.take_over import ProposalTakeOver
+from dynamo.features.feed.trimming import LogTrimming
+from dynamo.features.lifecycle.expiry import FileExpiry
+from dynamo.features.lifecycle.task import LOOKS_A_DAY, Lifecycle
+from dynamo.kernel.background.runner import Runner, Task
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.interfaces import Liveness
+from dynamo.kernel.model.actors import random_epoch
+from dynamo.kernel.peers.batch_queue import BatchQueue
+from dynamo.kernel.rebalance.cleanup import Cleanup
+from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
+from dynamo.kernel.rebalance.hint_transfer import HintTransfer
+from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
+from dynamo.kernel.rebalance.partition_pull import PartitionPuller
+from dynamo.kernel.repair.anti_entropy import AntiEntropy
+from dynamo.kernel.repair.hinted_handoff import HintedHandoff
+from dynamo.kernel.repair.housekeeping import BucketCleanup, ChunkSweep, IndexMaintenance
+from dynamo.kernel.repair.index_retention import IndexRetention
+from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.repair.packing import Packing
+from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.repair.tombstone_collector import TombstoneCollector
+from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.node.parts import NodeParts
-from dynamo.replica.batch_queue import BatchQueue
-from dynamo.replica.take_over import ProposalTakeOver
-from dynamo.storage.records.record_store import RecordStore
+from dynamo.ops.metrics.gauges import crowded
 
 LOOK_S = 1.0
 """Seconds until an idle task checks again if there are partitions to compare."""

@@ -1,7 +1,8 @@
 """The certificates that clients and other nodes see.
 
 An operator gives them as files, which are read again when they change. Without them, the node signs
-certificates of its own (`dynamo.wire.client_certificates`, `dynamo.wire.member_certificates`).
+certificates of its own (`dynamo.config.client_certificates`,
+`dynamo.kernel.wire.member_certificates`).
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ from twisted.internet.interfaces import IOpenSSLContextFactory
 from twisted.internet.ssl import CertificateOptions
 from zope.interface import implementer
 
+from dynamo.config.client_certificates import issue
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ClusterConfig, Config
-from dynamo.core.input.pem import read_certificates, read_private_key
-from dynamo.core.ring.hosts import host_of
-from dynamo.core.swim.member import MemberRecord
 from dynamo.errors import DynamoError
+from dynamo.kernel.gossip.swim.member import MemberRecord
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.peers.member_tls import MemberTls, certified_names, member_context
+from dynamo.kernel.wire.member_certificates import CertificateWithKey, certified_name, certify
 from dynamo.log import make_logger
-from dynamo.replica.member_tls import MemberTls, certified_names, member_context
-from dynamo.wire.client_certificates import issue
-from dynamo.wire.member_certificates import CertificateWithKey, certified_name, certify
+from dynamo.text.pem import read_certificates, read_private_key
 
 LOOK_S = 5.0
 """Seconds from one look at the files to the next."""

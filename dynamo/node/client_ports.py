@@ -9,10 +9,10 @@ import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.task import deferLater
 
-from dynamo.api.access.gate import Gate, without_operators
-from dynamo.api.server.routes import ApiRoutes
-from dynamo.api.server.site import AccessCheck, Site
 from dynamo.config import Address, Config
+from dynamo.features.access.gate import Gate, without_operators
+from dynamo.http.routes import ApiRoutes
+from dynamo.http.site import AccessCheck, Site
 from dynamo.node.shared_limits import SharedLimits
 from dynamo.node.wiring import guard_api, guard_buckets
 

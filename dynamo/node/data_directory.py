@@ -11,14 +11,14 @@ import os
 from random import Random
 
 from dynamo.config import Config
-from dynamo.core.versions.actors import node_of, random_epoch
 from dynamo.errors import DynamoError
+from dynamo.kernel.model.actors import node_of, random_epoch
+from dynamo.kernel.storage.disk.engine import Engine, Transaction
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.state.layout_store import LayoutStore
+from dynamo.kernel.storage.state.node_state import FILE, NodeState
 from dynamo.log import make_logger
-from dynamo.storage.disk.engine import Engine, Transaction
-from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.records import accounting
-from dynamo.storage.state.layout_store import LayoutStore
-from dynamo.storage.state.node_state import FILE, NodeState
 
 log = make_logger()
 

@@ -7,13 +7,13 @@ from contextlib import suppress
 from functools import partial
 
 from dynamo.config import Address, Config
-from dynamo.coordinator.coordinator import Coordinator
-from dynamo.core.feed.changes import Feed
-from dynamo.delivery.copying.mirrors import Mirrors
-from dynamo.delivery.outbound import Outbound
-from dynamo.delivery.service import DeliveryService
-from dynamo.delivery.webhooks import Webhooks
-from dynamo.interfaces import ClusterView
+from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.mirrors.service import Mirrors
+from dynamo.features.webhooks.sending import Webhooks
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.interfaces import ClusterView
 from dynamo.node.parts import NodeParts
 
 

@@ -18,30 +18,31 @@ import attrs
 
 from dynamo.config import Config
 from dynamo.config.verbatim import note_verbatim
-from dynamo.core.ring.hosts import hosts_of
-from dynamo.core.versions.actors import node_of, random_epoch
 from dynamo.errors import Corrupt, DynamoError
+from dynamo.features.multicore.other_parts import is_missed_by_others
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.model.actors import node_of, random_epoch
+from dynamo.kernel.storage.disk.disk import HELD_BYTES, LocalDisk
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.files import DirectoryLock, make_private_folder
+from dynamo.kernel.storage.disk.label import ChunkLabel, read_label, read_members
+from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
+from dynamo.kernel.storage.disk.reserve import HeldRoom
+from dynamo.kernel.storage.disk.set_aside import UNCLAIMED, has_entries
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.salvage.inspection import Inspection, inspect
+from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
+from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
+from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REMEMBERED_KEY
+from dynamo.kernel.storage.state.store_format import check_format, format_in
+from dynamo.kernel.wire.row_codec import LAYOUT, REMEMBERED
 from dynamo.log import make_logger
 from dynamo.node.data_directory import check_owner
-from dynamo.node.other_parts import is_missed_by_others
-from dynamo.storage.disk.disk import HELD_BYTES, LocalDisk
-from dynamo.storage.disk.engine import Transaction
-from dynamo.storage.disk.files import DirectoryLock, make_private_folder
-from dynamo.storage.disk.label import ChunkLabel, read_label, read_members
-from dynamo.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
-from dynamo.storage.disk.reserve import HeldRoom
-from dynamo.storage.disk.set_aside import UNCLAIMED, has_entries
-from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.records import accounting
-from dynamo.storage.salvage.inspection import Inspection, inspect
-from dynamo.storage.salvage.replacement import Circumstances, replace_store
-from dynamo.storage.state.layout_store import LAYOUT_ROW
-from dynamo.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REMEMBERED_KEY
-from dynamo.storage.state.store_format import check_format, format_in
-from dynamo.wire.row_codec import LAYOUT, REMEMBERED
 
 STORE, RUN = b"store", b"run"
-"""The rows of `meta` with the two random texts of the label (`dynamo.storage.disk.label`)."""
+"""The rows of `meta` with the two random texts of the label
+(`dynamo.kernel.storage.disk.label`)."""
 
 CONSENT = "accept_loss"
 """The file by which an operator lets the node start once without a part of its data directory."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from dynamo.config import Config
 from dynamo.config.secret_files import files_open_to_others
-from dynamo.core.access.secret_strength import is_weak
+from dynamo.config.secret_strength import is_weak
 from dynamo.log import make_logger
 
 log = make_logger()

@@ -17,37 +17,61 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
 
-from dynamo.api.browser_guard import only_members
-from dynamo.api.buckets.deliveries_api import delivery_readings
-from dynamo.api.metrics import Gauge, Metrics
-from dynamo.api.node_metrics import readings
-from dynamo.api.peer_api import PeerApi
-from dynamo.api.server.optional_tls import OptionalTls
-from dynamo.api.server.site import Site
-from dynamo.api.server.spool import Spool
-from dynamo.cluster.agreed_clock import AgreedClock
-from dynamo.cluster.duplicate_node import DuplicateNodeCheck
-from dynamo.cluster.layout.ring_changes import RingChanges
-from dynamo.cluster.membership import Membership
-from dynamo.cluster.pause_detector import PauseDetector
-from dynamo.cluster.protocol_versions import ProtocolVersions
-from dynamo.cluster.rollback_detection import RollbackDetector
 from dynamo.config import Address
 from dynamo.config.first_start import Preparation
-from dynamo.coordinator.requests import Defaults
-from dynamo.core.admission import AdmissionControl
-from dynamo.core.barriers import GracePeriods
-from dynamo.core.commit_watermarks import MessageOrigin
-from dynamo.core.layout.data_requirements import TransferReport
-from dynamo.core.problems.snapshot import CertificateUse
-from dynamo.core.repair.progress import ExchangeHistory, RecoveryProgress
-from dynamo.core.swim.effects import GossipStopped
-from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.swim.member import IDENTITY_MAX, Role
-from dynamo.core.versions.hybrid_clock import HybridClock
 from dynamo.errors import DynamoError
+from dynamo.features.access.setup import AccessSetup, tell_cluster
+from dynamo.features.conditions.acceptor import Acceptor
+from dynamo.features.deliveries.api import delivery_readings
+from dynamo.features.multicore.other_parts import keep_note
+from dynamo.http.browser_guard import only_members
+from dynamo.http.optional_tls import OptionalTls
+from dynamo.http.site import Site
+from dynamo.http.spool import Spool
+from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.gossip.codec import NONCE_BYTES, GossipCodec
+from dynamo.kernel.gossip.swim.effects import GossipStopped
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.gossip.swim.member import IDENTITY_MAX, Role
+from dynamo.kernel.membership.agreed_clock import AgreedClock
+from dynamo.kernel.membership.duplicate_node import DuplicateNodeCheck
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.layout.ring_changes import RingChanges
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.membership.rollback_detection import RollbackDetector
+from dynamo.kernel.model.hybrid_clock import HybridClock
+from dynamo.kernel.peers.api import PeerApi
+from dynamo.kernel.peers.batch_queue import BatchQueue
+from dynamo.kernel.peers.earlier_writes import EarlierWrites
+from dynamo.kernel.peers.http_client import peer_client
+from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.peers.new_owners import NewOwners
+from dynamo.kernel.peers.peer_link import PeerLink
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.peers.remote import RemoteReplica
+from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
+from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
+from dynamo.kernel.storage.disk.disk import LocalDisk, OpenDisk
+from dynamo.kernel.storage.disk.files import remedy
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.records.hints import HintStore
+from dynamo.kernel.storage.records.key_index import KeyIndex
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.dot_reservations import DotReserver
+from dynamo.kernel.storage.state.layout_store import LayoutStore
+from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.protocol_store import ProtocolStore
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.protocol import SPEAKS
+from dynamo.kernel.wire.request_signing import Signer
 from dynamo.log import make_logger
-from dynamo.node.access_setup import AccessSetup, tell_cluster
 from dynamo.node.background_tasks import BackgroundTasks
 from dynamo.node.certificates import (
     FileCertificate,
@@ -67,12 +91,7 @@ from dynamo.node.client_ports import (
 from dynamo.node.data_directory import check_directory, notice_copy
 from dynamo.node.deliveries import build_deliveries
 from dynamo.node.greeting import greet, warn_of_doubts
-from dynamo.node.identity import NodeIdentity
-from dynamo.node.journal import Journal, follow_ring
-from dynamo.node.other_parts import keep_note
 from dynamo.node.parts import NodeParts
-from dynamo.node.room import RoomWatch
-from dynamo.node.self_check import SelfCheck, build_processes
 from dynamo.node.shared_limits import OPEN_FILES, SharedLimits
 from dynamo.node.upkeep import build_upkeep
 from dynamo.node.wiring import (
@@ -85,34 +104,15 @@ from dynamo.node.wiring import (
     build_s3,
     build_streams,
 )
-from dynamo.replica.acceptor import Acceptor
-from dynamo.replica.batch_queue import BatchQueue
-from dynamo.replica.earlier_writes import EarlierWrites
-from dynamo.replica.http_client import peer_client
-from dynamo.replica.local import LocalReplica
-from dynamo.replica.new_owners import NewOwners
-from dynamo.replica.peer_link import PeerLink
-from dynamo.replica.read_dependencies import ReadDependencies
-from dynamo.replica.remote import RemoteReplica
-from dynamo.replica.tombstone_responder import TombstoneResponder
-from dynamo.replica.tree_responder import TreeResponder
-from dynamo.storage.disk.disk import LocalDisk, OpenDisk
-from dynamo.storage.disk.files import remedy
-from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.disk.worker_threads import Run, run_here
-from dynamo.storage.records.hints import HintStore
-from dynamo.storage.records.key_index import KeyIndex
-from dynamo.storage.records.merkle_index import MerkleIndex
-from dynamo.storage.records.record_store import RecordStore
-from dynamo.storage.state.dot_reservations import DotReserver
-from dynamo.storage.state.layout_store import LayoutStore
-from dynamo.storage.state.node_state import BucketTable, NodeState
-from dynamo.storage.state.protocol_store import ProtocolStore
-from dynamo.storage.state.room_store import RoomStore
-from dynamo.wire.gossip_codec import NONCE_BYTES, GossipCodec
-from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.protocol import SPEAKS
-from dynamo.wire.request_signing import Signer
+from dynamo.ops.events.journal import Journal, follow_ring
+from dynamo.ops.metrics.counters import Gauge, Metrics
+from dynamo.ops.metrics.gauges import readings
+from dynamo.ops.problems.rules.snapshot import CertificateUse
+from dynamo.ops.problems.self_check import SelfCheck, build_processes
+from dynamo.ops.room.store import RoomStore
+from dynamo.ops.room.watch import RoomWatch
+from dynamo.runtime.pause_detector import PauseDetector
+from dynamo.runtime.worker_threads import Run, run_here
 
 PEER_TIMEOUT_S = 1.0
 GOODBYE_S = 5.0

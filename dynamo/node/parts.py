@@ -7,26 +7,26 @@ from typing import Any
 
 import attrs
 
-from dynamo.api.metrics import Metrics
-from dynamo.cluster.membership import Membership
 from dynamo.config import Config
-from dynamo.coordinator.requests import Defaults
-from dynamo.core.admission import AdmissionControl
-from dynamo.core.barriers import GracePeriods
-from dynamo.core.events.happenings import Tell
-from dynamo.core.feed.listening import is_listened
-from dynamo.core.repair.progress import RecoveryProgress
-from dynamo.interfaces import RingChangeControl
+from dynamo.features.conditions.acceptor import Acceptor
+from dynamo.features.feed.rules.listening import is_listened
+from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.events import Tell
+from dynamo.kernel.interfaces import RingChangeControl
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
+from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.dot_reservations import DotReserver
+from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
 from dynamo.node.upkeep import Upkeep
-from dynamo.replica.acceptor import Acceptor
-from dynamo.replica.local import LocalReplica
-from dynamo.replica.read_dependencies import ReadDependencies
-from dynamo.replica.tombstone_responder import TombstoneResponder
-from dynamo.replica.tree_responder import TreeResponder
-from dynamo.storage.records.merkle_index import MerkleIndex
-from dynamo.storage.records.record_store import RecordStore
-from dynamo.storage.state.dot_reservations import DotReserver
-from dynamo.storage.state.node_state import BucketTable, NodeState
+from dynamo.ops.metrics.counters import Metrics
 
 
 @attrs.frozen(kw_only=True)

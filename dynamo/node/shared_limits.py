@@ -14,18 +14,18 @@ from typing import Any
 
 from twisted.internet.selectreactor import SelectReactor
 
-from dynamo.api.browser_guard import Guard
-from dynamo.api.metrics import Gauge
-from dynamo.api.s3.xml import describe_error, describe_error_elsewhere
-from dynamo.api.server.connections import Connections
-from dynamo.api.server.errors import answer_error
-from dynamo.api.server.routes import ApiRoutes
-from dynamo.api.server.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
-from dynamo.api.server.spool import Spool
-from dynamo.cluster.pause_detector import PauseDetector
 from dynamo.config.schema import LimitsConfig
-from dynamo.coordinator.bodies.memory_budget import MemoryBudget
+from dynamo.features.s3.xml import describe_error, describe_error_elsewhere
+from dynamo.http.browser_guard import Guard
+from dynamo.http.connections import Connections
+from dynamo.http.errors import answer_error
+from dynamo.http.routes import ApiRoutes
+from dynamo.http.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
+from dynamo.http.spool import Spool
 from dynamo.log import make_logger
+from dynamo.ops.metrics.counters import Gauge
+from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.pause_detector import PauseDetector
 
 PEERS_PART = 0.25
 """The part of the memory that is reserved for requests of peers."""

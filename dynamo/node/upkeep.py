@@ -7,18 +7,18 @@ from typing import Literal
 
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.api.metrics import Metrics
-from dynamo.background.repair.chunk_audit import ChunkAudit
-from dynamo.background.repair.corruption_repair import CorruptionRepair
-from dynamo.background.repair.scrub import Scrubber
-from dynamo.background.runner import Runner, Task
 from dynamo.config import Config
-from dynamo.core.barriers import GracePeriods
-from dynamo.core.events.happenings import Tell, tell_nobody
-from dynamo.interfaces import ClusterView
-from dynamo.storage.records.record_store import RecordStore
-from dynamo.storage.records.row_repair import RowRepair
-from dynamo.storage.state.node_state import BucketTable
+from dynamo.kernel.background.runner import Runner, Task
+from dynamo.kernel.events import Tell, tell_nobody
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.repair.chunk_audit import ChunkAudit
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.repair.scrub import Scrubber
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.ops.metrics.counters import Metrics
 
 
 class Upkeep:

@@ -10,73 +10,73 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo import __version__
-from dynamo.api.access.access_api import AccessApi
-from dynamo.api.access.audit_log import AuditLog
-from dynamo.api.access.credentials import Credentials
-from dynamo.api.access.gate import Gate, find_file
-from dynamo.api.access.keys_api import KeysApi
-from dynamo.api.browser_guard import Guard, guard_clients, guard_s3
-from dynamo.api.buckets.changes_api import ChangesApi
-from dynamo.api.buckets.deliveries_api import DeliveriesApi
-from dynamo.api.buckets.mirrors_api import MirrorsApi
-from dynamo.api.buckets.remotes_api import RemotesApi
-from dynamo.api.buckets.restore_api import RestoreApi
-from dynamo.api.buckets.settings_api import SettingsApi
-from dynamo.api.buckets.versions_api import VersionsApi
-from dynamo.api.console_api import ConsoleApi
-from dynamo.api.events.cluster_watch import ClusterWatch
-from dynamo.api.events.event_streams import EventStreams
-from dynamo.api.events.events_api import EventsApi
-from dynamo.api.forms_api import FormsApi
-from dynamo.api.hosts.background_api import BackgroundApi
-from dynamo.api.hosts.host_status import host_statuses
-from dynamo.api.metrics import Metrics
-from dynamo.api.node_metrics import status
-from dynamo.api.objects_api import ObjectsApi
-from dynamo.api.openapi.openapi_api import OpenApi
-from dynamo.api.operator_api import OperatorApi
-from dynamo.api.problems_api import ProblemsApi
-from dynamo.api.ring_api import RingApi
-from dynamo.api.ring_overview import RingOverviewApi
-from dynamo.api.server.routes import ApiRoutes
-from dynamo.api.server.site import Audit
-from dynamo.cluster.membership import Membership
 from dynamo.config import Config, ConfigError
-from dynamo.coordinator.bodies.memory_budget import MemoryBudget
-from dynamo.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
-from dynamo.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.coordinator.buckets.bucket_totals import BucketTotals
-from dynamo.coordinator.context_tokens import tokens_of_cluster
-from dynamo.coordinator.coordinator import Coordinator
-from dynamo.coordinator.first_release_requests import FirstReleaseRequests
-from dynamo.coordinator.listing import Lister
-from dynamo.coordinator.preference_cache import PreferenceCache
-from dynamo.coordinator.read_repair import ReadRepair
-from dynamo.coordinator.reads import ReadCoordinator
-from dynamo.coordinator.replication import ReplicationContext
-from dynamo.coordinator.secrets.access_keys import AccessKeys
-from dynamo.coordinator.secrets.encryption import Encryption
-from dynamo.coordinator.secrets.sealing_key import SealingKeys
-from dynamo.coordinator.writes import WriteCoordinator
-from dynamo.core.access.bucket_limits import BucketLimits
-from dynamo.core.ring.hosts import host_of
-from dynamo.core.versions.hybrid_clock import HybridClock
-from dynamo.delivery.copying.mirrors import Mirrors
-from dynamo.delivery.service import DeliveryService
-from dynamo.feed.reading import FeedReader
-from dynamo.feed.responder import FeedResponder
-from dynamo.feed.waiting import Waiters
-from dynamo.interfaces import RingChangeControl
+from dynamo.features.access.access_api import AccessApi
+from dynamo.features.access.audit_log import AuditLog
+from dynamo.features.access.credentials import Credentials
+from dynamo.features.access.gate import Gate, find_file
+from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.keys_api import KeysApi
+from dynamo.features.bucket_settings.api import SettingsApi
+from dynamo.features.console.api import ConsoleApi
+from dynamo.features.deliveries.api import DeliveriesApi
+from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.encryption.service import Encryption
+from dynamo.features.feed.api import ChangesApi
+from dynamo.features.feed.messages import FeedWake
+from dynamo.features.feed.reading import FeedReader
+from dynamo.features.feed.responder import FeedResponder
+from dynamo.features.feed.waiting import Waiters
+from dynamo.features.first_release.responder import FirstReleaseRequests
+from dynamo.features.mirrors.mirrors_api import MirrorsApi
+from dynamo.features.mirrors.remotes_api import RemotesApi
+from dynamo.features.mirrors.service import Mirrors
+from dynamo.features.restore.api import RestoreApi
+from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.versioning.api import VersionsApi
+from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
+from dynamo.http.routes import ApiRoutes
+from dynamo.http.site import Audit
+from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
+from dynamo.kernel.coordinator.context_tokens import tokens_of_cluster
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.listing import Lister
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.read_repair import ReadRepair
+from dynamo.kernel.coordinator.reads import ReadCoordinator
+from dynamo.kernel.coordinator.replication import ReplicationContext
+from dynamo.kernel.coordinator.writes import WriteCoordinator
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import RingChangeControl
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.model.bucket_limits import BucketLimits
+from dynamo.kernel.model.hybrid_clock import HybridClock
+from dynamo.kernel.peers.chunk_keeper import ChunkKeeper
+from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.log import LogFile
 from dynamo.node.greeting import warnings
-from dynamo.node.journal import Journal
 from dynamo.node.parts import NodeParts
-from dynamo.node.self_check import SelfCheck
-from dynamo.replica.chunk_keeper import ChunkKeeper
-from dynamo.replica.local import LocalReplica
-from dynamo.storage.disk.worker_threads import Run
-from dynamo.wire.feed_messages import FeedWake
-from dynamo.wire.peer_messages import Reserve
+from dynamo.ops.background_api import BackgroundApi
+from dynamo.ops.cluster.host_status import host_statuses
+from dynamo.ops.cluster.operator_api import OperatorApi
+from dynamo.ops.cluster.ring_api import RingApi
+from dynamo.ops.cluster.ring_overview_api import RingOverviewApi
+from dynamo.ops.events.cluster_watch import ClusterWatch
+from dynamo.ops.events.event_streams import EventStreams
+from dynamo.ops.events.events_api import EventsApi
+from dynamo.ops.events.journal import Journal
+from dynamo.ops.metrics.counters import Metrics
+from dynamo.ops.metrics.gauges import status
+from dynamo.ops.problems.api import ProblemsApi
+from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.rest.forms_api import FormsApi
+from dynamo.rest.objects_api import ObjectsApi
+from dynamo.rest.openapi_api import OpenApi
+from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.worker_threads import Run
 
 
 def build_coordinator(
@@ -249,8 +249,8 @@ def build_s3(
 ) -> ApiRoutes:
     """Return the web application of the S3 port. `aside` runs computations in another thread."""
     # Only a node with this port needs these modules, which take long to load.
-    from dynamo.api.s3.s3_api import S3Api
-    from dynamo.api.s3.store import S3Store
+    from dynamo.features.s3.s3_api import S3Api
+    from dynamo.features.s3.store import S3Store
 
     def new_id() -> str:
         return rng.randbytes(16).hex()

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.threads import deferToThreadPool
 
 from dynamo.config import Config
-from dynamo.storage.disk.worker_threads import Run
+from dynamo.runtime.worker_threads import Run
 
 if TYPE_CHECKING:
     from dynamo.node import Node

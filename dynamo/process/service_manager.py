@@ -15,7 +15,7 @@ from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall
 
-from dynamo.core.problems.snapshot import Problem
+from dynamo.ops.problems.rules.snapshot import Problem
 
 LOOK_S = 0.25
 """Seconds between two looks at the status while the node does not serve clients."""

@@ -21,8 +21,8 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.core.ring.hosts import is_first
-from dynamo.core.versions.bucket import BucketProperties
+from dynamo.kernel.hosts import is_first
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim import node_logs
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes

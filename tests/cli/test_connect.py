@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.login import Login, store_login
-from dynamo.cli.s3_settings import S3_CLIENTS, settings_for
+from dynamo.client.login import Login, store_login
+from dynamo.features.s3.verbs.client_settings import S3_CLIENTS, settings_for
 from tests.support.fake_store import FakeStore, Reply, member, problem, run_command
 
 PAGE = Path(__file__).parents[2] / "docs" / "S3.md"

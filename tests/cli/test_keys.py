@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.cli.login import Login, login_file, present_login, read_login, store_login
+from dynamo.client.login import Login, login_file, present_login, read_login, store_login
 from tests.support.fake_store import FakeStore, Reply, problem, run_command
 
 KEY, TOKEN = "DKAAAAAAAAAAAAAAAAAAAA.secret", "the token of the operators"

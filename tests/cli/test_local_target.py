@@ -12,7 +12,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dynamo.cli.copying.local_target import TargetFolder
-from dynamo.cli.failure import Failure
+from dynamo.client.failure import Failure
 
 PARTS = st.sampled_from(
     ["a", "b", "", ".", "..", "link", "x" * 300, "\n", "-", "~", "ä", "\\", " "]

@@ -17,9 +17,8 @@ import sys
 from dynamo.cli.root import root
 from dynamo.cli.verbs import status
 heavy = {"twisted", "rich", "blake3", "msgspec", "yaml", "lmdb"} & set(sys.modules)
-light = ("dynamo.cli", "dynamo.core.input")
+light = ("dynamo.cli", "dynamo.client", "dynamo.text")
 others = {m for m in sys.modules if m.startswith("dynamo.") and not m.startswith(light)}
-others.discard("dynamo.core")
 sys.exit(" ".join(heavy | others) or None)
 """
 

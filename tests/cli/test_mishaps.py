@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.login import Login, login_file, store_login
 from dynamo.cli.verbs import rm
+from dynamo.client.login import Login, login_file, store_login
 from tests.support.fake_store import Reply, run_command
 
 

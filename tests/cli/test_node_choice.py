@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.known_members import (
+from dynamo.client.failure import Failure
+from dynamo.client.known_members import (
     MEMBERS_MAX,
     STARTS_MAX,
     KnownCluster,
     KnownMembers,
     memory_file,
 )
-from dynamo.cli.node_client import TRIES_MAX, WAITS_S_MAX
-from dynamo.cli.node_list import NodeList, node_url
+from dynamo.client.node_client import TRIES_MAX, WAITS_S_MAX
+from dynamo.client.node_list import NodeList, node_url
 from tests.support.fake_store import (
     FakeStore,
     FakeTime,

@@ -13,11 +13,11 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.node_client import NodeAnswer, Timing
 from dynamo.cli.rollout import steps
 from dynamo.cli.rollout.kubernetes import StatefulSet
 from dynamo.cli.rollout.steps import Rollout
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, Timing
 
 NEVER = float("inf")
 

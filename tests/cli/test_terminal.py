@@ -18,7 +18,7 @@ import attrs
 import click
 import pytest
 
-from dynamo.cli.terminal import Bar
+from dynamo.client.terminal import Bar
 from tests.support.fake_store import FakeStore, FakeTime, file_reply, member
 from tests.support.fork_server import heed_signals
 from tests.support.interrupts import interrupted_at

@@ -15,14 +15,14 @@ from typing import Any, Protocol
 import msgspec
 from twisted.logger import LogEvent, LogLevel
 
-from dynamo.api.peer_api import PeerApi
-from dynamo.api.server.site import Site, site
-from dynamo.core.swim.member import Update
-from dynamo.core.swim.messages import Ack, GossipMessage, Message, Nack, Ping, PingRequest
-from dynamo.core.versions.record import EMPTY
-from dynamo.wire import peer_messages
-from dynamo.wire.gossip_codec import CLUSTER_BYTES, CRC_BYTES, VERSION, BadDatagram, GossipCodec
-from dynamo.wire.request_signing import Signer
+from dynamo.http.site import Site, site
+from dynamo.kernel.gossip.codec import CLUSTER_BYTES, CRC_BYTES, VERSION, BadDatagram, GossipCodec
+from dynamo.kernel.gossip.swim.member import Update
+from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Nack, Ping, PingRequest
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.peers.api import PeerApi
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.request_signing import Signer
 from tests.fuzz.changes import change, cut
 from tests.support.cluster import TestCluster
 from tests.support.fake_coordinator import FakeCoordinator, client_site

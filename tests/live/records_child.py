@@ -16,11 +16,11 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from dynamo.core.versions.record import Record, make_draft
-from dynamo.storage.disk.chunks import FileChunks
-from dynamo.storage.disk.lmdb import LmdbEngine
-from dynamo.storage.disk.worker_threads import Run, run_here
-from dynamo.storage.records.record_store import RecordStore
+from dynamo.kernel.model.record import Record, make_draft
+from dynamo.kernel.storage.disk.chunks import FileChunks
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.runtime.worker_threads import Run, run_here
 from tests.live.storage_child import say
 from tests.support.disk import build_records
 

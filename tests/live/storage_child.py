@@ -12,11 +12,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from dynamo.storage.disk.chunks import FileChunks, digest_of
-from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.disk.lmdb import LmdbEngine
-from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.disk.worker_threads import run_here
+from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.runtime.worker_threads import run_here
 
 
 def key_of(number: int) -> bytes:

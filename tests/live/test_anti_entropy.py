@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.core.versions.bucket import Bucket
-from dynamo.core.versions.record import Record, make_draft
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Record, make_draft
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.sim.world.memory_chunks import MemoryChunks
-from dynamo.storage.disk.lmdb import LmdbEngine
 from tests.support.disk import build_records
 from tests.support.processes import Cluster, until
 

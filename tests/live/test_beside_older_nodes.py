@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
+from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
 from tests.support.processes import Cluster
 from tests.support.releases import Release, each_release
 

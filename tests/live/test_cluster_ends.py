@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.storage.disk.disk import HELD_BYTES
+from dynamo.kernel.storage.disk.disk import HELD_BYTES
 from tests.support.processes import Cluster, gather, until
 
 pytestmark = pytest.mark.live

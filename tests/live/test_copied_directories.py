@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.cluster.duplicate_node import TIED_S
+from dynamo.kernel.membership.duplicate_node import TIED_S
 from tests.support.processes import Cluster, Process, until
 
 pytestmark = pytest.mark.live

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.storage.records.bodies import HEAD_BYTES_MAX
+from dynamo.kernel.storage.records.bodies import HEAD_BYTES_MAX
 from tests.support.processes import Cluster, until
 
 pytestmark = pytest.mark.live

@@ -1,8 +1,8 @@
 """Tests of a process that is killed during commits, again and again, on one data directory.
 
 A kill shows that no commit is visible in part, and that acknowledged data has reached the kernel.
-It does not show that the data is on the disk. For this, `tests/contract/test_chunks.py` checks the
-order of syncs, and LMDB gives its own guarantee.
+It does not show that the data is on the disk. For this, `tests/kernel/storage/test_chunks.py`
+checks the order of syncs, and LMDB gives its own guarantee.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 from dynamo.errors import StorageFault
-from dynamo.storage.disk.chunks import FileChunks, digest_of
-from dynamo.storage.disk.lmdb import LmdbEngine
-from dynamo.storage.disk.worker_threads import run_here
-from dynamo.storage.records import bodies
+from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.records import bodies
+from dynamo.runtime.worker_threads import run_here
 from tests.live.records_child import AT_ONCE, BUCKET_ID, open_records, write_of
 from tests.live.storage_child import chunk_of, is_deleted_by, key_of
 

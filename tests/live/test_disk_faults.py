@@ -17,7 +17,7 @@ from random import Random
 import pytest
 import pytest_twisted
 
-from dynamo.storage.disk.lmdb_pages import PAGE_BYTES
+from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES
 from tests.support.damage import overwrite, page_with
 from tests.support.processes import TWISTD, Cluster, NoAnswer, gather, until
 

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from dynamo.errors import StorageFull
-from dynamo.storage.disk import lmdb
-from dynamo.storage.disk.chunks import FileChunks, digest_of
-from dynamo.storage.disk.engine import Job
-from dynamo.storage.disk.files import bytes_free
-from dynamo.storage.disk.lmdb import LmdbEngine
-from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.disk.worker_threads import run_here
+from dynamo.kernel.storage.disk import lmdb
+from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.kernel.storage.disk.engine import Job
+from dynamo.kernel.storage.disk.files import bytes_free
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.runtime.worker_threads import run_here
 
 pytestmark = pytest.mark.live
 

@@ -20,9 +20,9 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import DatagramProtocol, Factory, Protocol
 
-from dynamo.api.server.optional_tls import TLS_HANDSHAKE
-from dynamo.wire.gossip_codec import SEALED
-from dynamo.wire.request_signing import HEADER, TIME, Signer
+from dynamo.http.optional_tls import TLS_HANDSHAKE
+from dynamo.kernel.gossip.codec import SEALED
+from dynamo.kernel.wire.request_signing import HEADER, TIME, Signer
 from tests.live.test_cluster_ends import running
 from tests.live.test_gossip import metric
 from tests.support.processes import Cluster, gather, until

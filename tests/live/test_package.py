@@ -101,7 +101,10 @@ async def test_a_node_of_the_installed_package_serves_the_console(
         assert (page.status, page.headers["content-type"]) == (200, "text/html; charset=utf-8")
         named = re.findall(r'(?:src|href)="(console/[^"]+)"', page.body.decode())
         assert len(named) >= 3
-        modules = [f"console/{path.relative_to(ROOT / 'dynamo/console')}" for path in scripts()]
+        modules = [
+            f"console/{path.relative_to(ROOT / 'dynamo/features/console/static')}"
+            for path in scripts()
+        ]
         for path in (*named, *modules):
             assert (await cluster.ask("n1", "GET", f"/{path}")).status == 200, path
     finally:
@@ -133,6 +136,6 @@ def test_the_package_replaces_that_of_an_earlier_release(
 
 def scripts() -> list[Path]:
     """Return the console's scripts. They import each other, and the page names only one."""
-    found = sorted((ROOT / "dynamo" / "console").rglob("*.js"))
+    found = sorted((ROOT / "dynamo/features/console/static").rglob("*.js"))
     assert len(found) > 3
     return found

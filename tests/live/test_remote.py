@@ -11,11 +11,6 @@ from twisted.internet import reactor as _reactor
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.protocol import Factory, Protocol
 
-from dynamo.api.peer_api import BATCH_BYTES_MAX, PeerApi
-from dynamo.api.server.site import site
-from dynamo.core.repair.progress import ExchangeHistory, RecoveryProgress
-from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Record, make_draft
 from dynamo.errors import (
     MissingChunks,
     NotReady,
@@ -24,22 +19,27 @@ from dynamo.errors import (
     PeerUnreachable,
     StorageFull,
 )
-from dynamo.replica import peer_agent
-from dynamo.replica.http_client import peer_client
-from dynamo.replica.local import LocalReplica
-from dynamo.replica.new_owners import NewOwners
-from dynamo.replica.peer_link import PeerLink
-from dynamo.replica.read_dependencies import ReadDependencies
-from dynamo.replica.remote import RemoteReplica
-from dynamo.replica.tree_responder import TreeResponder
-from dynamo.storage.disk.chunks import digest_of
-from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.disk.worker_threads import run_here
-from dynamo.storage.state.dot_reservations import DotReserver
-from dynamo.storage.state.node_state import BucketTable, NodeState
-from dynamo.wire import peer_messages
-from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.request_signing import Signer
+from dynamo.http.site import site
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.record import Record, make_draft
+from dynamo.kernel.peers import peer_agent
+from dynamo.kernel.peers.api import BATCH_BYTES_MAX, PeerApi
+from dynamo.kernel.peers.http_client import peer_client
+from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.peers.new_owners import NewOwners
+from dynamo.kernel.peers.peer_link import PeerLink
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.peers.remote import RemoteReplica
+from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.state.dot_reservations import DotReserver
+from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.request_signing import Signer
+from dynamo.runtime.worker_threads import run_here
 from tests.support.disk import BUCKET_ID, Disk, draft, record
 
 pytestmark = pytest.mark.live

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.core.swim.member import MemberId, MemberRecord, Update
-from dynamo.core.swim.messages import Ack, GossipMessage, Ping
-from dynamo.wire.gossip_codec import GossipCodec
+from dynamo.kernel.gossip.codec import GossipCodec
+from dynamo.kernel.gossip.swim.member import MemberId, MemberRecord, Update
+from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Ping
 from tests.live.test_cluster_ends import running
 from tests.support.processes import Cluster
 

@@ -15,7 +15,7 @@ from select import select
 import pytest
 import pytest_twisted
 
-from dynamo.wire.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue
 from tests.support.http import Response, read_responses, request_bytes
 from tests.support.processes import Cluster, until
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import pytest_twisted
 
-from dynamo.wire.protocol import CONDITIONAL_WRITES
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
 from tests.support.releases import FIRST, SECOND, Release, each_release

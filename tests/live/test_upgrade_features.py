@@ -16,7 +16,7 @@ import pytest_twisted
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from dynamo.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, reactor, until
 from tests.support.receiver import notification, rule
 from tests.support.releases import Release, each_release

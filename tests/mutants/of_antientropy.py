@@ -11,7 +11,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.background.repair.anti_entropy:AntiEntropy.step",
+                "dynamo.kernel.repair.anti_entropy:AntiEntropy.step",
                 "    now = self.seconds()\n",
                 "    return False\n    now = self.seconds()\n",
             ),
@@ -23,7 +23,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.core.repair.merkle:TreeShape.differing",
+                "dynamo.kernel.merkle:TreeShape.differing",
                 "if self.hash(leaves, level, node) != theirs",
                 "if node % 2 and self.hash(leaves, level, node) != theirs",
             ),
@@ -36,7 +36,7 @@ MUTANTS = (
         ("I6", "I3"),
         (
             Edit(
-                "dynamo.core.repair.merkle:fingerprint",
+                "dynamo.kernel.merkle:fingerprint",
                 "_encode(said)",
                 "_encode(dots)",
             ),
@@ -48,7 +48,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.storage.records.record_store:RecordStore._committed",
+                "dynamo.kernel.storage.records.record_store:RecordStore._committed",
                 "if effects.moved:",
                 "if False:",
             ),
@@ -60,7 +60,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.background.repair.partition_sync:PartitionSync._mend",
+                "dynamo.kernel.repair.partition_sync:PartitionSync._mend",
                 "    if not mine.has_same_versions(theirs):\n        await records.load(",
                 "    if False:\n        await records.load(",
             ),
@@ -72,7 +72,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.background.repair.anti_entropy:AntiEntropy._asks",
+                "dynamo.kernel.repair.anti_entropy:AntiEntropy._asks",
                 "return (partition % 2 == 0) == (self.context.view.name < peer)",
                 "return partition % 2 == 0 and self.context.view.name < peer",
             ),
@@ -84,7 +84,7 @@ MUTANTS = (
         ("I6", "I9"),
         (
             Edit(
-                "dynamo.background.repair.scrub:Scrubber.step",
+                "dynamo.kernel.repair.scrub:Scrubber.step",
                 "    now = self.clock.seconds()\n    if",
                 "    return False\n    now = self.clock.seconds()\n    if",
             ),
@@ -96,7 +96,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.background.repair.corruption_repair:CorruptionRepair._mend_held",
+                "dynamo.kernel.repair.corruption_repair:CorruptionRepair._mend_held",
                 "tally = ReadTally(min(len(asked), len(asked) - needed + 2))",
                 "tally = ReadTally(1)",
             ),
@@ -108,7 +108,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.replica.read_dependencies:ReadDependencies.members_awaited",
+                "dynamo.kernel.peers.read_dependencies:ReadDependencies.members_awaited",
                 "if self._has_all:",
                 "if True:",
             ),
@@ -120,7 +120,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.replica.read_dependencies:ReadDependencies._lacks",
+                "dynamo.kernel.peers.read_dependencies:ReadDependencies._lacks",
                 "if self.view.may_be_asked_early():",
                 "if False:",
             ),
@@ -132,7 +132,7 @@ MUTANTS = (
         ("I3", "I7"),
         (
             Edit(
-                "dynamo.background.tombstone_collector:TombstoneCollector.step",
+                "dynamo.kernel.repair.tombstone_collector:TombstoneCollector.step",
                 "    names = self._names()\n",
                 "    names = [name for name in self._names() if self.view.is_healthy(name)]\n",
             ),
@@ -144,7 +144,7 @@ MUTANTS = (
         ("I9",),
         (
             Edit(
-                "dynamo.replica.read_dependencies:ReadDependencies._others",
+                "dynamo.kernel.peers.read_dependencies:ReadDependencies._others",
                 "if not self.view.ring.members:",
                 "if False:",
             ),

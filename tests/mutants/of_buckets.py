@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-REGISTER = "dynamo.coordinator.buckets.bucket_register:BucketRegister"
-TOLD = "dynamo.replica.local:LocalReplica._bucket_merge"
-LISTING = "dynamo.coordinator.listing"
+REGISTER = "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister"
+TOLD = "dynamo.kernel.peers.local:LocalReplica._bucket_merge"
+LISTING = "dynamo.kernel.coordinator.listing"
 
 MUTANTS = (
     Mutant(
@@ -16,7 +16,7 @@ MUTANTS = (
         ("I3", "I1"),
         (
             Edit(
-                "dynamo.core.versions.bucket:_bucket_id",
+                "dynamo.kernel.model.bucket:_bucket_id",
                 'text = f"{generation}:{name}".encode()',
                 "text = name.encode()",
             ),
@@ -28,7 +28,7 @@ MUTANTS = (
         ("I3", "I9"),
         (
             Edit(
-                "dynamo.coordinator.buckets.bucket_register:BucketRegister.publish",
+                "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister.publish",
                 "    poll = _Poll(self.clock)\n",
                 "    poll = _Poll(self.clock)\n"
                 "    Deferred.fromCoroutine(self._tell_most(bucket, poll, until))\n"
@@ -44,7 +44,7 @@ MUTANTS = (
         ("I3", "I1"),
         (
             Edit(
-                "dynamo.coordinator.buckets.bucket_changes:_earlier_stamp",
+                "dynamo.kernel.coordinator.buckets.bucket_changes:_earlier_stamp",
                 "return None if attempt is None else dict(known.changes).get(attempt.write)",
                 "return None",
             ),
@@ -112,7 +112,7 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.coordinator.replication:ReplicaFanOut.note_answer",
+                "dynamo.kernel.coordinator.replication:ReplicaFanOut.note_answer",
                 "if answer.context != context and not _covers(answer.context, context):",
                 "if False:",
             ),
@@ -124,7 +124,7 @@ MUTANTS = (
         ("I4",),
         (
             Edit(
-                "dynamo.background.repair.isolated_files:IsolatedFiles.save",
+                "dynamo.kernel.repair.isolated_files:IsolatedFiles.save",
                 "if not moved.has_history():",
                 "if True:",
             ),
@@ -134,7 +134,7 @@ MUTANTS = (
         "deleted-bucket-not-restored",
         "Files that were stored after the deletion of their bucket go with it.",
         ("I4",),
-        (Edit("dynamo.core.versions.isolated_writes:needs_bucket", "gone.deleted", "False"),),
+        (Edit("dynamo.kernel.model.isolated_writes:needs_bucket", "gone.deleted", "False"),),
     ),
     Mutant(
         "buckets-not-exchanged",
@@ -142,7 +142,7 @@ MUTANTS = (
         ("I3", "I6"),
         (
             Edit(
-                "dynamo.cluster.peers:PeerTable._shake_hands",
+                "dynamo.kernel.membership.peers:PeerTable._shake_hands",
                 "differs = hello.buckets != self._buckets.digest()",
                 "differs = False",
             ),
@@ -166,7 +166,7 @@ MUTANTS = (
         ("I12", "I3"),
         (
             Edit(
-                "dynamo.coordinator.listing:MergedScan.next",
+                "dynamo.kernel.coordinator.listing:MergedScan.next",
                 "record = record.merge(known, latest=self.latest)",
                 "pass",
             ),
@@ -178,7 +178,7 @@ MUTANTS = (
         ("I12", "I9"),
         (
             Edit(
-                "dynamo.coordinator.listing:NodeScan.fetch",
+                "dynamo.kernel.coordinator.listing:NodeScan.fetch",
                 "if lacking:",
                 "if False:",
             ),

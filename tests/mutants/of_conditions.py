@@ -1,22 +1,22 @@
 """Mutants of conditional writes: each leaves out one rule of the protocol.
 
-Each names the situation of `tests.conditional.situations` in which the rule matters.
+Each names the situation of `tests.features.conditions.situations` in which the rule matters.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.conditional.situations import SITUATIONS
+from tests.features.conditions.situations import SITUATIONS
 from tests.mutants.patch import Edit, Mutant
 
-RECORD = "dynamo.core.versions.record"
-PROPOSALS = "dynamo.core.versions.proposals"
-ROUND = "dynamo.coordinator.conditional.rounds:Round"
-WRITER = "dynamo.coordinator.conditional.conditional_writes:ConditionalWriter"
-ACCEPTOR = "dynamo.replica.acceptor:Acceptor"
-TAKE_OVER = "dynamo.replica.take_over:ProposalTakeOver"
-PURGE = "dynamo.storage.records.purge"
+RECORD = "dynamo.kernel.model.record"
+PROPOSALS = "dynamo.features.conditions.rules.proposals"
+ROUND = "dynamo.features.conditions.rounds:Round"
+WRITER = "dynamo.features.conditions.writer:ConditionalWriter"
+ACCEPTOR = "dynamo.features.conditions.acceptor:Acceptor"
+TAKE_OVER = "dynamo.features.conditions.take_over:ProposalTakeOver"
+PURGE = "dynamo.kernel.storage.records.purge"
 
 SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
 
@@ -164,7 +164,7 @@ MUTANTS = (
         "accept-passes-the-fence",
         "A proposal from before the purge of a tombstone is still accepted.",
         "accept_arrives_after_the_purge",
-        Edit("dynamo.api.peer_api:PeerApi._why_not", "(CARRIERS)", "({*CARRIERS} - {Accept})"),
+        Edit("dynamo.kernel.peers.api:PeerApi._why_not", "(CARRIERS)", "({*CARRIERS} - {Accept})"),
     ),
     # Owners that lack data.
     _without(
@@ -232,7 +232,7 @@ MUTANTS = (
         "A read shows a version that too few owners have.",
         "read_meets_a_write_that_reached_one_owner",
         Edit(
-            "dynamo.coordinator.coordinator:Coordinator._bring_up_to_date",
+            "dynamo.kernel.coordinator.coordinator:Coordinator._bring_up_to_date",
             "terms.is_exact",
             "False",
         ),
@@ -242,7 +242,7 @@ MUTANTS = (
         "With versioning, a read shows a version that too few owners have.",
         "read_meets_a_write_that_reached_one_owner",
         Edit(
-            "dynamo.coordinator.versioning.file_versions:FileVersions.newest",
+            "dynamo.features.versioning.reader:FileVersions.newest",
             "[] if terms.is_exact else None",
             "None",
         ),

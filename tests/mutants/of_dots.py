@@ -11,7 +11,7 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.core.versions.reservations:Reservations.reserve",
+                "dynamo.kernel.model.reservations:Reservations.reserve",
                 'while f"{actor_epoch}~{slot}" in taken:',
                 "while False:",
             ),
@@ -23,7 +23,7 @@ MUTANTS = (
         ("I1", "I5"),
         (
             Edit(
-                "dynamo.core.versions.reservations:Reservations.reserve",
+                "dynamo.kernel.model.reservations:Reservations.reserve",
                 "self._open.setdefault(place, []).append(Open(actor, counter, write))",
                 "self._open.setdefault(place, [])",
             ),
@@ -35,7 +35,7 @@ MUTANTS = (
         ("I1", "I5"),
         (
             Edit(
-                "dynamo.storage.records.record_store:RecordStore.resume",
+                "dynamo.kernel.storage.records.record_store:RecordStore.resume",
                 'if self.engine.view().get("meta", accounting.RESERVING) is not None:',
                 "if False:",
             ),
@@ -48,7 +48,7 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.storage.state.dot_reservations:DotReserver.reserve",
+                "dynamo.kernel.storage.state.dot_reservations:DotReserver.reserve",
                 "rest, made = known.without(seen, latest=latest), known.version_of(write)",
                 "rest, made = Record(join_contexts(known.context, seen)), known.version_of(write)",
             ),
@@ -61,7 +61,7 @@ MUTANTS = (
         ("I1", "I8"),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._raise_stamp",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._raise_stamp",
                 "if audience is None:",
                 "if True:",
             ),
@@ -73,12 +73,12 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._publish",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._publish",
                 "if order.write in reserved.record.replaced:",
                 "if False:",
             ),
             Edit(
-                "dynamo.storage.state.dot_reservations:DotReserver.reserve",
+                "dynamo.kernel.storage.state.dot_reservations:DotReserver.reserve",
                 "if write in known.replaced:",
                 "if False:",
             ),
@@ -90,7 +90,7 @@ MUTANTS = (
         ("I1", "I9"),
         (
             Edit(
-                "dynamo.core.versions.reservations:Reservations.claims",
+                "dynamo.kernel.model.reservations:Reservations.claims",
                 "own = {dot.actor for dot in known if dot.write == write}",
                 "own = ()",
             ),
@@ -103,7 +103,7 @@ MUTANTS = (
         ("I1", "I9"),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._known_with_others",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._known_with_others",
                 "if order.attempt is not None and known.has_write(order.write):",
                 "if False:",
             ),
@@ -116,7 +116,7 @@ MUTANTS = (
         ("I1", "I9"),
         (
             Edit(
-                "dynamo.background.tombstone_collector:TombstoneCollector._is_needed",
+                "dynamo.kernel.repair.tombstone_collector:TombstoneCollector._is_needed",
                 "if tombstone.newest_repeatable() >",
                 "if 0 >",
             ),
@@ -128,12 +128,12 @@ MUTANTS = (
         ("I1", "I3", "I11"),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator.write",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator.write",
                 "if order.attempt is not None and not order.attempt.first:",
                 "if False:",
             ),
             Edit(
-                "dynamo.coordinator.bodies.uploads:BodyTransfer.write_id",
+                "dynamo.kernel.coordinator.bodies.uploads:BodyTransfer.write_id",
                 "if attempt is None else attempt.write",
                 "",
             ),
@@ -145,7 +145,7 @@ MUTANTS = (
         ("I1", "I3"),
         (
             Edit(
-                "dynamo.core.versions.record:_record",
+                "dynamo.kernel.model.record:_record",
                 "_newest(gone, most) if gone else {}",
                 "{}",
             ),
@@ -155,6 +155,6 @@ MUTANTS = (
         "write-of-a-client-that-left",
         "A node that was paused carries out writes whose clients have already given up.",
         ("I1", "I3"),
-        (Edit("dynamo.coordinator.requests:require_client", "if left():", "if False:"),),
+        (Edit("dynamo.kernel.coordinator.requests:require_client", "if left():", "if False:"),),
     ),
 )

@@ -1,6 +1,6 @@
 """Mutants of the feed of changes: each leaves out one rule of docs/internals/feed.md.
 
-Each names the test of `tests.shell.test_feed` whose situation needs the rule.
+Each names the test of `tests.features.feed.test_feed` whose situation needs the rule.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ from collections.abc import Callable
 import pytest
 
 from dynamo.errors import DynamoError
+from tests.features.feed import test_feed as tests
 from tests.mutants.patch import Edit, Mutant
-from tests.shell import test_feed as tests
 
-PAGE = "dynamo.core.feed.page:PageWork"
-LOOKER = "dynamo.feed.looking:Looker"
-READER = "dynamo.feed.reading:FeedReader"
-RESPONDER = "dynamo.feed.responder:FeedResponder"
-LOGS = "dynamo.storage.feeds.logs"
-WEIGH = "dynamo.core.feed.entries:weigh_change"
+PAGE = "dynamo.features.feed.rules.page:PageWork"
+LOOKER = "dynamo.features.feed.looking:Looker"
+READER = "dynamo.features.feed.reading:FeedReader"
+RESPONDER = "dynamo.features.feed.responder:FeedResponder"
+LOGS = "dynamo.features.feed.storage.logs"
+WEIGH = "dynamo.features.feed.rules.entries:weigh_change"
 
 SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
 
@@ -85,7 +85,7 @@ MUTANTS = (
         "Tombstones are purged although a reader may come back.",
         lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("latest"),
         Edit(
-            "dynamo.background.tombstone_collector:TombstoneCollector._is_needed",
+            "dynamo.kernel.repair.tombstone_collector:TombstoneCollector._is_needed",
             "kept_ms and is_young",
             "False",
         ),
@@ -95,7 +95,7 @@ MUTANTS = (
         "In a bucket with siblings, nobody knows how old a tombstone is.",
         lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("siblings"),
         Edit(
-            "dynamo.coordinator.writes:WriteCoordinator.write",
+            "dynamo.kernel.coordinator.writes:WriteCoordinator.write",
             "self.is_listened(order.bucket_id)",
             "False",
         ),
@@ -173,6 +173,6 @@ MUTANTS = (
         "feed-orders-by-the-fastest-clock",
         "One clock that is ahead lifts the orders above all that the others will give.",
         tests.test_a_clock_that_is_ahead_does_not_lift_the_orders,
-        Edit("dynamo.core.feed.orders:take_orders", "median_low(", "max("),
+        Edit("dynamo.features.feed.rules.orders:take_orders", "median_low(", "max("),
     ),
 )

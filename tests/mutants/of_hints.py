@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-HANDOFF = "dynamo.background.repair.hinted_handoff:HintedHandoff._deliver"
+HANDOFF = "dynamo.kernel.repair.hinted_handoff:HintedHandoff._deliver"
 
 MUTANTS = (
     Mutant(
@@ -13,7 +13,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.storage.records.record_store:RecordStore.store_client_write",
+                "dynamo.kernel.storage.records.record_store:RecordStore.store_client_write",
                 "for target in missed_by:",
                 "for target in ():",
             ),
@@ -25,7 +25,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.storage.records.record_jobs:hold",
+                "dynamo.kernel.storage.records.record_jobs:hold",
                 "if new.has_history():\n        hints.put_hint(",
                 "if False:\n        hints.put_hint(",
             ),
@@ -37,7 +37,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.coordinator.replication:ReplicaFanOut._stand_in_for",
+                "dynamo.kernel.coordinator.replication:ReplicaFanOut._stand_in_for",
                 "    ring.hinted.add(owner)\n    self._keep_hint",
                 "    ring.hinted.add(owner)\n    return\n    self._keep_hint",
             ),
@@ -61,7 +61,7 @@ MUTANTS = (
         ("I6", "I1"),
         (
             Edit(
-                "dynamo.background.repair.hinted_handoff:HintedHandoff._send",
+                "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send",
                 "self._send_to_target(self.view.replica(target)",
                 "self._send_to_target(self.view.replica(min(\n"
                 "        (m.name for m in self.view.ring.members\n"
@@ -75,7 +75,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.storage.records.hints:delete_hints",
+                "dynamo.kernel.storage.records.hints:delete_hints",
                 "if now is None or now.sequence != hint.sequence:",
                 "if now is None:",
             ),
@@ -87,7 +87,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.coordinator.read_repair:ReadRepair.repair",
+                "dynamo.kernel.coordinator.read_repair:ReadRepair.repair",
                 "    record = answers.record\n",
                 "    return\n    record = answers.record\n",
             ),
@@ -99,7 +99,7 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.coordinator.read_repair:ReadRepair.repair",
+                "dynamo.kernel.coordinator.read_repair:ReadRepair.repair",
                 "merge = peer_messages.Merge(bucket_id, key, record, terms.keeps_latest)",
                 "stale = next(k for k in answers.records.values() "
                 "if not k.has_same_versions(record))\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-RING = "dynamo.core.ring.ring:Ring"
+RING = "dynamo.kernel.ring.ring:Ring"
 
 MUTANTS = (
     Mutant(
@@ -43,7 +43,7 @@ MUTANTS = (
         ("I16",),
         (
             Edit(
-                "dynamo.core.layout.paxos:acceptors",
+                "dynamo.kernel.ring.layout.paxos:acceptors",
                 "frozenset(ring.hosts)",
                 "frozenset(member.name for member in ring.members)",
             ),
@@ -55,7 +55,7 @@ MUTANTS = (
         ("I16",),
         (
             Edit(
-                "dynamo.cluster.layout.host_processes:HostMembers.own_members",
+                "dynamo.kernel.membership.layout.host_processes:HostMembers.own_members",
                 "min(self.count, self.invited(layout))",
                 "self.invited(layout)",
             ),
@@ -67,11 +67,15 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.core.swim.joining:_is_uninvited",
+                "dynamo.kernel.gossip.swim.joining:_is_uninvited",
                 "node.incarnation or is_first(node.name)",
                 "True",
             ),
-            Edit("dynamo.core.swim.joining:Joiner._is_as_new", "if self.joined or", "if True or"),
+            Edit(
+                "dynamo.kernel.gossip.swim.joining:Joiner._is_as_new",
+                "if self.joined or",
+                "if True or",
+            ),
         ),
     ),
 )

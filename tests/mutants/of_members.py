@@ -11,7 +11,7 @@ MUTANTS = (
         ("I15", "I6"),
         (
             Edit(
-                "dynamo.core.swim.liveness_rules:LivenessRules.learn",
+                "dynamo.kernel.gossip.swim.liveness_rules:LivenessRules.learn",
                 "if heard.order > entry.member.order:",
                 "if heard.liveness > entry.member.liveness:",
             ),
@@ -23,7 +23,7 @@ MUTANTS = (
         ("I15", "I6"),
         (
             Edit(
-                "dynamo.core.swim.refutation:Refutation._hear_of_me",
+                "dynamo.kernel.gossip.swim.refutation:Refutation._hear_of_me",
                 "    local.raise_incarnation(heard.incarnation + 1)\n",
                 "    return\n",
             ),
@@ -35,7 +35,7 @@ MUTANTS = (
         ("I3", "I9"),
         (
             Edit(
-                "dynamo.cluster.pause_detector:PauseDetector.since_pause",
+                "dynamo.runtime.pause_detector:PauseDetector.since_pause",
                 "if now > self._late_from:",
                 "if False:",
             ),
@@ -47,7 +47,7 @@ MUTANTS = (
         ("I15", "I6"),
         (
             Edit(
-                "dynamo.cluster.peers:PeerTable.update_member",
+                "dynamo.kernel.membership.peers:PeerTable.update_member",
                 "    known.member = member\n",
                 "    if known.member.liveness is not Liveness.ALIVE:\n"
                 "        member = member.with_liveness(Liveness.DEAD)\n"
@@ -61,7 +61,7 @@ MUTANTS = (
         ("I16", "I1"),
         (
             Edit(
-                "dynamo.cluster.membership:Membership.member_changed",
+                "dynamo.kernel.membership.membership:Membership.member_changed",
                 "    self.layouts.check_soon()\n",
                 "    self.layouts.check_soon()\n"
                 "    is_there = self.layouts.trackers.is_running\n"
@@ -77,7 +77,7 @@ MUTANTS = (
         ("I16", "I15"),
         (
             Edit(
-                "dynamo.cluster.peers:PeerTable.founders",
+                "dynamo.kernel.membership.peers:PeerTable.founders",
                 "if self.absent_cluster():",
                 "if False:",
             ),

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-RULES = "dynamo.core.delivery.last_copies"
+RULES = "dynamo.features.mirrors.rules.last_copies"
 
 MUTANTS = (
     Mutant(
@@ -32,7 +32,7 @@ MUTANTS = (
         (),
         (
             Edit(
-                "dynamo.delivery.copying.memory:MirrorMemory._save_announced",
+                "dynamo.features.mirrors.memory:MirrorMemory._save_announced",
                 'self._save("sent", until_ms)',
                 'self._save("sent", 1)',
             ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-READS = "dynamo.core.quorum:ReadTally"
+READS = "dynamo.kernel.quorum.counting:ReadTally"
 
 MUTANTS = (
     Mutant(
@@ -13,7 +13,7 @@ MUTANTS = (
         ("I10", "I9"),
         (
             Edit(
-                "dynamo.core.quorum:WriteTally.verdict",
+                "dynamo.kernel.quorum.counting:WriteTally.verdict",
                 "if acks >= self.needed:",
                 "if acks >= self.needed - 1:",
             ),
@@ -25,7 +25,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.coordinator.reads:QuorumRead.__init__",
+                "dynamo.kernel.coordinator.reads:QuorumRead.__init__",
                 "        terms.r,\n        open=",
                 "        max(1, terms.r - 1),\n        open=",
             ),
@@ -49,7 +49,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.coordinator.reads:QuorumRead._ask_here",
+                "dynamo.kernel.coordinator.reads:QuorumRead._ask_here",
                 "if begun is not None and not self._members_awaited():",
                 "if begun is not None:",
             ),
@@ -61,7 +61,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.core.quorum:ReadTally.verdict",
+                "dynamo.kernel.quorum.counting:ReadTally.verdict",
                 "if sum(name not in self.fallbacks for name in counted) >= self.needed:",
                 "if True:",
             ),
@@ -73,7 +73,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.storage.records.record_reader:RecordReader.read",
+                "dynamo.kernel.storage.records.record_reader:RecordReader.read",
                 "if self.hints.has_any():",
                 "if False:",
             ),
@@ -85,7 +85,7 @@ MUTANTS = (
         ("I9",),
         (
             Edit(
-                "dynamo.coordinator.preference_cache:PreferenceCache._prefer",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._prefer",
                 "view.is_healthy, strict,",
                 "view.is_healthy, False,",
             ),
@@ -97,7 +97,7 @@ MUTANTS = (
         ("I6", "I10"),
         (
             Edit(
-                "dynamo.core.ring.preference_list:make_preference_list",
+                "dynamo.kernel.ring.preference_list:make_preference_list",
                 "owners = tuple(ranking[:n])",
                 "owners = (*ranking[: max(1, n - 1)], ranking[0])[:n]",
             ),
@@ -109,12 +109,12 @@ MUTANTS = (
         ("I1", "I6", "I8"),
         (
             Edit(
-                "dynamo.coordinator.preference_cache:PreferenceCache._prefer",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._prefer",
                 "ring.ranking(partition), n,",
                 "_turned(ring.ranking(partition), view.name), n,",
             ),
             Edit(
-                "dynamo.coordinator.preference_cache:PreferenceCache._prefer",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._prefer",
                 "    view = self.view\n",
                 "    from tests.mutants.shadow import turned as _turned\n    view = self.view\n",
             ),
@@ -126,7 +126,7 @@ MUTANTS = (
         ("I18",),
         (
             Edit(
-                "dynamo.coordinator.reads:QuorumRead.start",
+                "dynamo.kernel.coordinator.reads:QuorumRead.start",
                 "    return self.wait(",
                 "    def again():\n"
                 "        self.clock.callLater(ASK_NEXT_AFTER_S, again)\n"
@@ -141,7 +141,7 @@ MUTANTS = (
         ("I14",),
         (
             Edit(
-                "dynamo.api.parameters:read_condition",
+                "dynamo.rest.parameters:read_condition",
                 "write_condition(given[0], given[1])",
                 "None",
             ),

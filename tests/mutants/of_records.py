@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-RECORD = "dynamo.core.versions.record:Record"
-COPIES = "dynamo.storage.records.record_store:RecordStore"
+RECORD = "dynamo.kernel.model.record:Record"
+COPIES = "dynamo.kernel.storage.records.record_store:RecordStore"
 
 MUTANTS = (
     Mutant(
@@ -56,17 +56,17 @@ MUTANTS = (
         ("I11",),
         (
             Edit(
-                "dynamo.core.versions.record:Record.put",
+                "dynamo.kernel.model.record:Record.put",
                 "if write and self.has_write(write):",
                 "if False:",
             ),
             Edit(
-                "dynamo.core.versions.record:Record.siblings",
+                "dynamo.kernel.model.record:Record.siblings",
                 "other = shown.get(version.write)",
                 "other = shown.get(version.id.encode())",
             ),
             Edit(
-                "dynamo.core.versions.record:Record.siblings",
+                "dynamo.kernel.model.record:Record.siblings",
                 "shown[version.write] = version",
                 "shown[version.id.encode()] = version",
             ),
@@ -90,7 +90,7 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.core.versions.record:Record.put",
+                "dynamo.kernel.model.record:Record.put",
                 "counter = counter or max(union.get(actor, 0), min_counter) + 1",
                 "counter = seen.get(actor, 0) + 1",
             ),
@@ -114,7 +114,7 @@ MUTANTS = (
         ("I3",),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator.write",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator.write",
                 "if order.draft is None and order.context is None and not terms.keeps_latest:",
                 "if False:",
             ),
@@ -126,17 +126,17 @@ MUTANTS = (
         ("I1",),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._store",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._store",
                 "context, lacked = order.context, self.owners_with_missed_writes(*place)",
                 "context, lacked = None, self.owners_with_missed_writes(*place)",
             ),
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._reserve",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._reserve",
                 "context = None if order.context is None else dict(order.context)",
                 "context = None",
             ),
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._publish",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._publish",
                 "        context=order.context,\n",
                 "        context=None,\n",
             ),
@@ -148,7 +148,7 @@ MUTANTS = (
         ("I3", "I5"),
         (
             Edit(
-                "dynamo.storage.records.record_rows:_write",
+                "dynamo.kernel.storage.records.record_rows:_write",
                 "    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))\n",
                 "    if new.versions:\n"
                 "        txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))\n"
@@ -163,7 +163,7 @@ MUTANTS = (
         ("I10",),
         (
             Edit(
-                "dynamo.coordinator.writes:WriteCoordinator._raise_stamp",
+                "dynamo.kernel.coordinator.writes:WriteCoordinator._raise_stamp",
                 "order.context and not terms.strict",
                 "False",
             ),
@@ -176,7 +176,7 @@ MUTANTS = (
         ("I8", "I1"),
         (
             Edit(
-                "dynamo.storage.records.record_jobs:write_version",
+                "dynamo.kernel.storage.records.record_jobs:write_version",
                 "stamp=max([stamp, signature.stamp + 1, *(v.stamp + 1 for v in known.versions)]),",
                 "stamp=stamp,",
             ),

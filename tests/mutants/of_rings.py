@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-LAYOUTS = "dynamo.cluster.layout.service:LayoutService"
-TRANSFER = "dynamo.background.rebalance.ownership_transfer:OwnershipTransfer"
+LAYOUTS = "dynamo.kernel.membership.layout.service:LayoutService"
+TRANSFER = "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer"
 
 UNTAKEN = Edit(
-    "dynamo.cluster.layout.trackers:UpdateTrackers.can_advance",
+    "dynamo.kernel.membership.layout.trackers:UpdateTrackers.can_advance",
     "return not self._untaken(layout)",
     "return True",
 )
 """Reads switch to the pending ring even if no new owner of some keys has them."""
 
 UNFENCED = Edit(
-    "dynamo.replica.earlier_writes:EarlierWrites.may_come", 'layout.stage == "coming"', "False"
+    "dynamo.kernel.peers.earlier_writes:EarlierWrites.may_come", 'layout.stage == "coming"', "False"
 )
 """An old owner shows its trees to a new one at once."""
 
 FORGOTTEN = Edit(
-    "dynamo.cluster.layout.trackers:UpdateTrackers.can_advance",
+    "dynamo.kernel.membership.layout.trackers:UpdateTrackers.can_advance",
     " or self.left_behind(layout)",
     "",
 )
@@ -28,7 +28,7 @@ FORGOTTEN = Edit(
 
 SPEAKING = (
     Edit(
-        "dynamo.background.repair.hinted_handoff:HintedHandoff.step",
+        "dynamo.kernel.repair.hinted_handoff:HintedHandoff.step",
         "if self._is_gone(self.view.name):",
         "if False:",
     ),
@@ -48,7 +48,7 @@ MUTANTS = (
         ("I16", "I1"),
         (
             Edit(
-                "dynamo.background.rebalance.cleanup:Cleanup._show",
+                "dynamo.kernel.rebalance.cleanup:Cleanup._show",
                 "behind = [o for o, held in zip(owners, told, strict=True) "
                 "if held.get(place) != mark]",
                 "behind = []",
@@ -61,7 +61,7 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.core.layout.layout:missing_step",
+                "dynamo.kernel.ring.layout.layout:missing_step",
                 'return "data" if coming and synced < layout.version else ""',
                 'return ""',
             ),
@@ -86,7 +86,7 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.coordinator.preference_cache:PreferenceCache.preference_list",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache.preference_list",
                 "if self.view.second_ring is not None:",
                 "if False:",
             ),
@@ -98,7 +98,7 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.coordinator.replication:ReplicaFanOut._answer_if_decided",
+                "dynamo.kernel.coordinator.replication:ReplicaFanOut._answer_if_decided",
                 "for ring in self._rings:",
                 "for ring in self._rings[:1]:",
             ),
@@ -110,12 +110,12 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.core.layout.layout:missing_step",
+                "dynamo.kernel.ring.layout.layout:missing_step",
                 "if uses < layout.version:",
                 "if False:",
             ),
             Edit(
-                "dynamo.cluster.layout.trackers:UpdateTrackers.lagging_members",
+                "dynamo.kernel.membership.layout.trackers:UpdateTrackers.lagging_members",
                 "return [",
                 "return [] and [",
             ),
@@ -127,7 +127,7 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.background.rebalance.ownership_transfer:OwnershipTransfer._is_late",
+                "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer._is_late",
                 "acked_layout(name) < self._layout.version",
                 "acked_layout(name) < 0",
             ),
@@ -158,7 +158,7 @@ MUTANTS = (
         ("I16", "I1"),
         (
             Edit(
-                "dynamo.background.rebalance.hint_transfer:HintTransfer.step",
+                "dynamo.kernel.rebalance.hint_transfer:HintTransfer.step",
                 "found = self._next()",
                 "found = []",
             ),
@@ -170,7 +170,7 @@ MUTANTS = (
         ("I7", "I1"),
         (
             Edit(
-                "dynamo.background.repair.hinted_handoff:HintedHandoff._send_to_owners",
+                "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_to_owners",
                 "    await deliver_to_owners(",
                 "    return\n    await deliver_to_owners(",
             ),
@@ -183,7 +183,7 @@ MUTANTS = (
         ("I16", "I3"),
         (
             Edit(
-                "dynamo.api.peer_api:PeerApi._why_not",
+                "dynamo.kernel.peers.api:PeerApi._why_not",
                 "if not are_compatible(mine, theirs, min_layout)",
                 "if False",
             ),
@@ -196,7 +196,7 @@ MUTANTS = (
         ("I16", "I3"),
         (
             Edit(
-                "dynamo.cluster.layout.service:LayoutService.advance_progress",
+                "dynamo.kernel.membership.layout.service:LayoutService.advance_progress",
                 "not self._layout_store.out\n        and self.acked_version",
                 "self.acked_version",
             ),
@@ -245,7 +245,7 @@ MUTANTS = (
         ("I16",),
         (
             Edit(
-                "dynamo.core.layout.paxos:acceptors",
+                "dynamo.kernel.ring.layout.paxos:acceptors",
                 "return names, len(names) // 2 + 1",
                 "return names, max(1, len(names) // 2)",
             ),
@@ -257,7 +257,7 @@ MUTANTS = (
         ("I16",),
         (
             Edit(
-                "dynamo.core.layout.paxos:LayoutProposal.value_to_accept",
+                "dynamo.kernel.ring.layout.paxos:LayoutProposal.value_to_accept",
                 "return last.value if last.value and self._may_be_decided(last.value)",
                 "return self.value if last.value",
             ),

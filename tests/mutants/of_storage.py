@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-COPIES = "dynamo.storage.records.record_store:RecordStore"
-LEDGER = "dynamo.storage.records.accounting"
+COPIES = "dynamo.kernel.storage.records.record_store:RecordStore"
+LEDGER = "dynamo.kernel.storage.records.accounting"
 
 MUTANTS = (
     Mutant(
@@ -14,7 +14,7 @@ MUTANTS = (
         ("I10", "I1"),
         (
             Edit(
-                "dynamo.storage.disk.group_commit:GroupCommitter._begin",
+                "dynamo.kernel.storage.disk.group_commit:GroupCommitter._begin",
                 "self._run(lambda: self._engine.commit(jobs)).addCallbacks(\n"
                 "        self._committed, self._failed, callbackArgs=ends, errbackArgs=ends\n"
                 "    )",
@@ -29,7 +29,7 @@ MUTANTS = (
         ("I5", "I10"),
         (
             Edit(
-                "dynamo.storage.records.record_store:RecordStore.store_client_write",
+                "dynamo.kernel.storage.records.record_store:RecordStore.store_client_write",
                 "return stored.addErrback(self._met_damage, bucket_id, key)",
                 "from tests.mutants.shadow import foresee\n"
                 "    return foresee(self.engine, job, stored)",
@@ -54,12 +54,12 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.cluster.actor_allocation:_unused",
+                "dynamo.kernel.membership.actor_allocation:_unused",
                 "if seen else name",
                 "if False else name",
             ),
             Edit(
-                "dynamo.cluster.actor_allocation:ActorAllocator.draw",
+                "dynamo.kernel.membership.actor_allocation:ActorAllocator.draw",
                 "actor_epoch = random_epoch(self._rng)",
                 "actor_epoch = 1",
             ),
@@ -71,7 +71,7 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.core.commit_watermarks:was_rolled_back",
+                "dynamo.kernel.wire.commit_watermarks:was_rolled_back",
                 "return any(",
                 "return False and any(",
             ),
@@ -84,7 +84,7 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.storage.records.accounting:note_departure",
+                "dynamo.kernel.storage.records.accounting:note_departure",
                 "if highest_counter(txn, actor, record.context):",
                 "if False:",
             ),
@@ -96,7 +96,7 @@ MUTANTS = (
         ("I13",),
         (
             Edit(
-                "dynamo.storage.disk.chunks:verify",
+                "dynamo.kernel.storage.disk.chunks:verify",
                 "if digest_of(data) != digest:",
                 "if False:",
             ),
@@ -108,7 +108,7 @@ MUTANTS = (
         ("I1", "I13"),
         (
             Edit(
-                "dynamo.storage.records.accounting:change_references",
+                "dynamo.kernel.storage.records.accounting:change_references",
                 "if left > 0:",
                 "if left > 1:",
             ),
@@ -120,7 +120,7 @@ MUTANTS = (
         ("I1", "I13"),
         (
             Edit(
-                "dynamo.storage.records.unused_chunks:delete_unused",
+                "dynamo.kernel.storage.records.unused_chunks:delete_unused",
                 "if not accounting.references(txn, digest)]",
                 "]",
             ),
@@ -138,7 +138,7 @@ MUTANTS = (
         ("I1", "I6"),
         (
             Edit(
-                "dynamo.storage.records.chunk_references:require_chunks",
+                "dynamo.kernel.storage.records.chunk_references:require_chunks",
                 "if missing:",
                 "if False:",
             ),
@@ -150,7 +150,7 @@ MUTANTS = (
         ("I13", "I1"),
         (
             Edit(
-                "dynamo.wire.row_codec:RowSeal.unseal",
+                "dynamo.kernel.wire.row_codec:RowSeal.unseal",
                 "if data[1:SEAL_BYTES] != zlib.crc32(said, zlib.crc32(row, begun)).to_bytes(4):",
                 "if False:",
             ),
@@ -162,7 +162,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.storage.records.record_rows:require",
+                "dynamo.kernel.storage.records.record_rows:require",
                 "if kept.is_corrupt:",
                 "if False:",
             ),

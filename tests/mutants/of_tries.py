@@ -10,17 +10,17 @@ from collections.abc import Callable
 import pytest
 
 from dynamo.errors import DynamoError
-from tests.core import test_join as joins
+from tests.features.lifecycle import test_lifecycle as lifecycle
+from tests.features.versioning import test_file_versions as versions
+from tests.kernel.coordinator import test_client_retries as retries
+from tests.kernel.model import test_join as joins
+from tests.kernel.peers import test_verified_chunks as chunks
 from tests.mutants.patch import Edit, Mutant
-from tests.shell import test_client_retries as retries
-from tests.shell import test_file_versions as versions
-from tests.shell import test_lifecycle as lifecycle
-from tests.shell import test_verified_chunks as chunks
 from tests.sim import test_promises as stories
 from tests.sim import test_wrong_clocks as clocks
 
-RECORD = "dynamo.core.versions.record"
-WRITER = "dynamo.coordinator.writes:WriteCoordinator"
+RECORD = "dynamo.kernel.model.record"
+WRITER = "dynamo.kernel.coordinator.writes:WriteCoordinator"
 
 SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
 
@@ -85,7 +85,7 @@ MUTANTS = (
         "I24",
         lambda: versions.test_a_repeated_write_makes_one_version(False),
         Edit(
-            "dynamo.coordinator.versioning.file_versions:_TriesScan.next",
+            "dynamo.features.versioning.reader:_TriesScan.next",
             "found[1].has_write(self.write)",
             "False",
         ),
@@ -102,14 +102,16 @@ MUTANTS = (
         "A node that has slept deletes a version because of what it read before.",
         "I23",
         lifecycle.test_a_version_stays_if_its_file_is_restored_while_the_node_sleeps,
-        Edit("dynamo.coordinator.requests:require_recent_read", "+ SOON_S", "+ 1e9"),
+        Edit("dynamo.kernel.coordinator.requests:require_recent_read", "+ SOON_S", "+ 1e9"),
     ),
     _without(
         "own-clock-trusted",
         "A node stamps versions by its own clock, although the others agree on another time.",
         "I1",
         lambda: clocks.test_a_try_from_a_clock_that_is_far_ahead_replaces_no_newer_write(False),
-        Edit("dynamo.cluster.agreed_clock:AgreedClock._compare", "own + correction", "own"),
+        Edit(
+            "dynamo.kernel.membership.agreed_clock:AgreedClock._compare", "own + correction", "own"
+        ),
     ),
     _without(
         "handoff-trusts-chunks",
@@ -117,7 +119,7 @@ MUTANTS = (
         "I13",
         lambda: chunks.test_a_handoff_replaces_the_corrupt_chunks_of_its_target(False, None),
         Edit(
-            "dynamo.background.repair.hinted_handoff:HintedHandoff._send_to_target",
+            "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_to_target",
             "await self._confirm_piece(replica, row, merge)",
             "pass",
         ),
@@ -128,7 +130,7 @@ MUTANTS = (
         "I13",
         lambda: chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(None),
         Edit(
-            "dynamo.background.rebalance.cleanup:Cleanup._stretch",
+            "dynamo.kernel.rebalance.cleanup:Cleanup._stretch",
             " if await self._confirm(each[:2], chunks, owners)",
             "",
         ),
@@ -139,7 +141,7 @@ MUTANTS = (
         "I13",
         chunks.test_a_new_owner_verifies_the_chunks_that_it_has_already,
         Edit(
-            "dynamo.background.rebalance.pull_pass:PartitionPull._merge_all",
+            "dynamo.kernel.rebalance.pull_pass:PartitionPull._merge_all",
             "await self._fetch_chunks(outcome)",
             "pass",
         ),

@@ -12,22 +12,22 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.preference_cache import PreferenceCache
-from dynamo.coordinator.requests import RequestOptions
-from dynamo.core import quorum
-from dynamo.core.layout.layout import Layout
-from dynamo.core.repair import merkle
-from dynamo.core.ring import preference_list
-from dynamo.core.ring.ring import RingMember
-from dynamo.core.swim.member import Liveness
-from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Record
 from dynamo.errors import (
     DynamoError,
 )
+from dynamo.kernel import merkle
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.gossip.swim.member import Liveness
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.quorum import counting
+from dynamo.kernel.ring import preference_list
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.storage.disk.group_commit import GroupCommitter
-from tests.shell.test_ownership_transfer import cluster_of, fill, owners_to_be, transfer
+from tests.kernel.rebalance.test_ownership_transfer import cluster_of, fill, owners_to_be, transfer
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 from tests.support.swim_machine import Bed
@@ -113,7 +113,7 @@ def _() -> bool:
 
 @probe("w-minus-one")
 def _() -> bool:
-    tally = quorum.WriteTally(2)
+    tally = counting.WriteTally(2)
     tally.add_question("b")
     tally.add_ack("a", {})
     return tally.verdict == "pending"

@@ -7,8 +7,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.storage.disk.engine import Engine, View
-from dynamo.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.disk.engine import Engine, View
+from dynamo.kernel.storage.records.accounting import CommitEffects
 
 
 def turned(ranking: tuple[str, ...], viewer: str) -> tuple[str, ...]:

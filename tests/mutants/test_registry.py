@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import dynamo.node
-from dynamo.core import quorum
-from dynamo.core.versions import record
+from dynamo.kernel.model import record
+from dynamo.kernel.quorum import counting
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
 from tests.mutants.probes import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS, SITUATIONS
@@ -99,15 +99,15 @@ def test_every_mutant_is_found_by_a_situation_or_by_a_known_seed() -> None:
 @pytest.mark.parametrize(
     ("where", "old"),
     [
-        ("dynamo.core.quorum:majority", "there is no such text"),
-        ("dynamo.core.quorum:majority", "n"),
-        ("dynamo.core.quorum:minority", "return"),
+        ("dynamo.kernel.quorum.counting:majority", "there is no such text"),
+        ("dynamo.kernel.quorum.counting:majority", "n"),
+        ("dynamo.kernel.quorum.counting:minority", "return"),
     ],
 )
 def test_a_seam_that_moved_is_told(where: str, old: str) -> None:
     """A mutant whose text is not found raises an error, and its other edits are undone."""
     first = Edit(
-        "dynamo.core.versions.record:Record.put", "counter = union.get(actor, 0) + 1", "counter = 1"
+        "dynamo.kernel.model.record:Record.put", "counter = union.get(actor, 0) + 1", "counter = 1"
     )
     before = picture()
     with (
@@ -133,7 +133,7 @@ def verdict():
     said = {}
     with applied(MUTANTS[name]):
         for caller in ("dynamo.sim.oracle.quiescent", "dynamo.node"):
-            told: dict[str, Any] = {**vars(record), "WriteTally": quorum.WriteTally}
+            told: dict[str, Any] = {**vars(record), "WriteTally": counting.WriteTally}
             told["__name__"] = caller
             exec(asked, told)
             said[caller] = (told["merge"](), told["verdict"]())
@@ -143,13 +143,13 @@ def verdict():
 
 def test_a_function_is_replaced_wherever_its_name_was_imported() -> None:
     """Another module has imported `make_preference_list` by name."""
-    from dynamo.coordinator import preference_cache
-    from dynamo.core.ring import preference_list
+    from dynamo.kernel.coordinator import preference_cache
+    from dynamo.kernel.ring import preference_list
 
     original = preference_list.make_preference_list
     before = picture()
     with applied(MUTANTS["owners-not-distinct"]):
-        assert "dynamo.coordinator.preference_cache.make_preference_list" in changes(before)
+        assert "dynamo.kernel.coordinator.preference_cache.make_preference_list" in changes(before)
         assert preference_list.make_preference_list is not original
         assert (
             vars(preference_cache)["make_preference_list"] is preference_list.make_preference_list

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from dynamo.cluster.agreed_clock import LOOK_S
-from dynamo.coordinator.secrets.access_keys import AccessKeys, Revocation
-from dynamo.core.access.signature_v4 import make_link
+from dynamo.features.access.keys import AccessKeys, Revocation
+from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.features.secrets.rules import unwrap
+from dynamo.kernel.membership.agreed_clock import LOOK_S
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, World
-from dynamo.wire.sealed_secret import unwrap
 from tests.support.simulated import finish, make_bucket, pause_sweeps, start_world
 
 PATH = b"/v1/buckets/b/objects/k"

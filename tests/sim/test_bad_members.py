@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.core.versions.bucket import BucketProperties
 from dynamo.errors import FileExists, NoSuchBucket, NotReady, QuorumNotMet
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.faults.faults import Faults
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.cluster.layout.trackers import UpdateTrackers
 from dynamo.errors import QuorumNotMet, Refused
+from dynamo.kernel.membership.layout.trackers import UpdateTrackers
 from tests.support.simulated import finish, make_bucket, put, read, start_world
 
 

@@ -13,16 +13,16 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.background.housekeeping import ChunkSweep
 from dynamo.errors import Corrupt, StorageFull
+from dynamo.kernel.repair.housekeeping import ChunkSweep
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.disk import Disk
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.disk_engine import Changes
 from dynamo.sim.world.disk_timing import DiskLatency, Process
-from dynamo.storage.disk.chunks import digest_of
-from dynamo.storage.disk.disk import Disk
-from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.disk.transaction import frees_space
-from dynamo.storage.records.record_store import RecordStore
 from tests.sim import test_disk
 from tests.sim.test_disk import (
     LONG_S,

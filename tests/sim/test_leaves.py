@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from dynamo.background.rebalance import partition_pull
-from dynamo.core.versions.bucket import BucketProperties
 from dynamo.errors import NotReady
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.rebalance import partition_pull
 from tests.support.cluster import GossipCluster
 
 KEYS = [f"k{number}" for number in range(40)]

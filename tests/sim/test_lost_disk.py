@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from twisted.python.failure import Failure
 
-from dynamo.background.rebalance import partition_pull
-from dynamo.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.coordinator.requests import RequestOptions
-from dynamo.core.versions.record import Record
 from dynamo.errors import QuorumNotMet
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.rebalance import partition_pull
+from dynamo.kernel.storage.records.accounting import references
+from dynamo.kernel.wire.row_codec import RECORD_ROWS
 from dynamo.sim.world.world import World
-from dynamo.storage.records.accounting import references
-from dynamo.wire.row_codec import RECORD_ROWS
 from tests.support.cluster import body_of
 from tests.support.simulated import (
     delete,

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from dynamo.replica.remote import RemoteReplica
+from dynamo.kernel.peers.remote import RemoteReplica
+from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.sim.world.world import World
-from dynamo.wire.node_info import NodeInfo
 
 MEMBERS = 24
 SETTINGS: dict[str, dict[str, Any]] = {"cluster": {"partitions": 64}, "gossip": {"profile": "lan"}}

@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
-from dynamo.api.forms_api import FormsApi
-from dynamo.background.repair.scrub import Scrubber
-from dynamo.coordinator.replication import ReplicaFanOut, RingWrite
+from dynamo.kernel.coordinator.replication import ReplicaFanOut, RingWrite
+from dynamo.kernel.repair.scrub import Scrubber
+from dynamo.kernel.storage.records.record_rows import RECORDS, load_owned, put_record
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.rest.forms_api import FormsApi
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import draw
 from dynamo.sim.oracle import INVARIANTS, Oracle
@@ -20,8 +22,6 @@ from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
-from dynamo.storage.records.record_rows import RECORDS, load_owned, put_record
-from dynamo.storage.records.record_store import RecordStore
 from tests.support.simulated import pause_sweeps
 
 QUIET: dict[str, dict[str, Any]] = {

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from twisted.internet.task import Clock
 
-from dynamo.core.versions.record import Record
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.sim.world.disk import SimulatedDrive
-from dynamo.storage.disk.chunks import digest_of
 from tests.sim.test_oracle_disk_registry import Drives, put
 from tests.support.sim_disk import drive_on, step, wait
 

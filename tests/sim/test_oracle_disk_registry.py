@@ -7,13 +7,20 @@ from typing import Any
 
 import pytest
 
-from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Record, Version, make_draft
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.record import Record, Version, make_draft
+from dynamo.kernel.storage.records import hints, row_keys
+from dynamo.kernel.wire.row_codec import (
+    CORRUPTED_ROWS,
+    HINT,
+    RECORD_ROWS,
+    STATE,
+    CorruptedRow,
+    Hint,
+)
 from dynamo.sim.oracle.disk_registry import Changes, DiskRegistry
 from dynamo.sim.world.history import History, Write, body_of, etag_of
 from dynamo.sim.world.tally import Tally
-from dynamo.storage.records import hints, row_keys
-from dynamo.wire.row_codec import CORRUPTED_ROWS, HINT, RECORD_ROWS, STATE, CorruptedRow, Hint
 
 MADE = Bucket("b").create(1, 1, BucketProperties())
 

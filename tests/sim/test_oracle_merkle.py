@@ -7,13 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.core.repair.merkle import fingerprint
-from dynamo.core.versions.record import Record
+from dynamo.kernel.merkle import fingerprint
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.records import key_index, row_keys
+from dynamo.kernel.storage.records.key_index import IndexEntry
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.sim.oracle.merkle import AGAIN_S, TreeChecks
 from dynamo.sim.world.memory_engine import MemoryView, Table
-from dynamo.storage.records import key_index, row_keys
-from dynamo.storage.records.key_index import IndexEntry
-from dynamo.storage.records.merkle_index import MerkleIndex
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
 

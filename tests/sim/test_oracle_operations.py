@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from dynamo.core.versions.record import Record
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.wire.row_codec import STATE
 from dynamo.sim.oracle.operations import CALM_S, OperationChecks
 from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Write
-from dynamo.wire.row_codec import STATE
 from tests.sim.test_oracle_disk_registry import MADE, Drives, put
 
 CALM = 100.0

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from dynamo.core.versions.record import Record
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.records import hints
+from dynamo.kernel.wire.row_codec import HINT, Hint
 from dynamo.sim.oracle.pending_hints import PendingHintChecks, Shown
 from dynamo.sim.oracle.visibility import Visibility
-from dynamo.storage.records import hints
-from dynamo.wire.row_codec import HINT, Hint
 from tests.sim.test_oracle_disk_registry import MADE, Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import at_rest

@@ -10,17 +10,17 @@ import attrs
 import msgspec
 import pytest
 
-from dynamo.coordinator.buckets.bucket_totals import FRESH_S
-from dynamo.core.chunk_uses import ChunkUses
-from dynamo.core.versions.record import Record
+from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.wire.row_codec import RECORD_ROWS
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.quiescent import TIMERS_MAX, QuiescentChecks
 from dynamo.sim.oracle.ring_changes import RingChecks
 from dynamo.sim.world.history import ReadRow
 from dynamo.sim.world.schedule import START_S
-from dynamo.storage.records import accounting
-from dynamo.wire.row_codec import RECORD_ROWS
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
 

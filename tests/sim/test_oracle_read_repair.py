@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.coordinator.read_repair import ReadRepair
-from dynamo.core.versions.record import Record
+from dynamo.kernel.coordinator.read_repair import ReadRepair
+from dynamo.kernel.model.record import Record
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle import Oracle
 from dynamo.sim.oracle.read_repair import TASKS, RepairChecks

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from dynamo.config import build
-from dynamo.core.layout.layout import NONE, Layout
-from dynamo.core.ring.ring import RingMember
-from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Record
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.ring.layout.layout import NONE, Layout
+from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
+from dynamo.kernel.wire.row_codec import CORRUPTED_ROWS, LAYOUT, META, STATE, CorruptedRow
 from dynamo.sim.oracle.ring_changes import RingChecks
-from dynamo.storage.state.layout_store import LAYOUT_ROW
-from dynamo.wire.row_codec import CORRUPTED_ROWS, LAYOUT, META, STATE, CorruptedRow
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
 

@@ -8,12 +8,12 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.core.versions.record import Record
 from dynamo.errors import DynamoError, StorageFull
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.wire.row_codec import RECORD_ROWS
 from dynamo.sim.faults.faults import FAILURES, NOT_YET, STAGED, draw
 from dynamo.sim.world.plan import LASTING_S, PlannedFault
-from dynamo.storage.disk.chunks import digest_of
-from dynamo.wire.row_codec import RECORD_ROWS
 from tests.support.sim_probe import Bench
 
 NAMES = ["n1", "n2", "n3", "n4", "n5"]

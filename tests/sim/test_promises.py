@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.core.versions.bucket import BucketProperties
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.oracle import INVARIANTS

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from dynamo.kernel.wire.row_codec import RECORD_ROWS
 from dynamo.sim.world.world import World
-from dynamo.wire.row_codec import RECORD_ROWS
 from tests.support.simulated import make_bucket, put, start_world
 
 VICTIM = "n1"

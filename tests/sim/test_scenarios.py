@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from dynamo.core.ring.ring import Ring, RingMember
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.faults import scenarios
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.faults.ring_changes import RING_KINDS

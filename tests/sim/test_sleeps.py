@@ -8,8 +8,8 @@ from typing import Any
 
 import attrs
 
-from dynamo.core.ring.ring import Ring, RingMember
-from dynamo.core.versions.bucket import Bucket
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.faults import sleeps
 from dynamo.sim.faults.scenarios import COPIES, ZONE, Scenarios
 from dynamo.sim.oracle.buckets import BucketChecks

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.cluster.layout.proposer import BallotRound
 from dynamo.errors import DynamoError
-from dynamo.wire.control_messages import LayoutAccept, LayoutPrepare
+from dynamo.kernel.membership.layout.proposer import BallotRound
+from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutPrepare
 from tests.support.simulated import finish, make_bucket, put, putting, read, start_world
 
 

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.requests import RequestOptions, Upload
-from dynamo.core.versions.record import RETRIED_MS
 from dynamo.errors import DynamoError
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.model.record import RETRIED_MS
+from dynamo.kernel.storage.records import tombstone_index
+from dynamo.kernel.storage.records.record_rows import decode
+from dynamo.kernel.wire import peer_messages
 from dynamo.sim.world.world import World
-from dynamo.storage.records import tombstone_index
-from dynamo.storage.records.record_rows import decode
-from dynamo.wire import peer_messages
 from tests.support.cluster import Body
 from tests.support.random_seeds import make_seeds
 from tests.support.simulated import delete, finish, make_bucket, put, read, start_world

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from dynamo.core.versions.names import check_bucket, check_key
+from dynamo.kernel.model.names import check_bucket, check_key
 from dynamo.sim.clients import races
 from dynamo.sim.clients.operations import OPERATIONS
 from dynamo.sim.clients.workload import BUCKETS, CHURN, KINDS, around, draw, is_known

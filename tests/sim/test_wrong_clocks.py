@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.coordinator.requests import Attempt, RequestOptions, Upload
 from dynamo.errors import QuorumNotMet
+from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload
 from dynamo.sim.world.world import World
 from tests.support.cluster import Body
 from tests.support.simulated import BUCKET, finish, make_bucket, put, read, start_world

@@ -26,14 +26,14 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.config import Config, build
-from dynamo.coordinator.requests import Defaults, RequestOptions, Upload
-from dynamo.core.layout.layout import Layout
-from dynamo.core.ring.hosts import host_of, index_of, member_name
-from dynamo.core.ring.ring import Ring, RingMember
-from dynamo.core.swim.member import Liveness as SwimLiveness
-from dynamo.core.versions.bucket import Bucket, BucketProperties
 from dynamo.errors import BadRequest
-from dynamo.interfaces import Liveness
+from dynamo.kernel.coordinator.requests import Defaults, RequestOptions, Upload
+from dynamo.kernel.gossip.swim.member import Liveness as SwimLiveness
+from dynamo.kernel.hosts import host_of, index_of, member_name
+from dynamo.kernel.interfaces import Liveness
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.world.network import Link as Path
 from dynamo.sim.world.network import Network
 from dynamo.sim.world.reactor import Reactor

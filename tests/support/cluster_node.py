@@ -14,28 +14,28 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.api.metrics import KINDS
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation
-from dynamo.core.barriers import GracePeriods
-from dynamo.core.layout.layout import Layout
-from dynamo.core.ring.ring import Ring
-from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.versions.record import Record
 from dynamo.errors import PeerUnreachable
-from dynamo.interfaces import Liveness, MemberStatus, Replica
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.storage.disk.disk import Disk
+from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.preloader import Preloader
+from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
+from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.node import Node
+from dynamo.ops.metrics.counters import KINDS
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine
 from dynamo.sim.world.reactor import Reactor
-from dynamo.storage.disk.disk import Disk
-from dynamo.storage.disk.health import DiskHealth
-from dynamo.storage.disk.preloader import Preloader
-from dynamo.storage.records import row_keys
-from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.peer_messages import BucketList, BucketsReply
-from dynamo.wire.protocol import SPEAKS
 from tests.support.links import FarPeer
 
 if TYPE_CHECKING:

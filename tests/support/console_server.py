@@ -17,8 +17,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from dynamo.api.console_api import load_files, read_files
-from dynamo.api.openapi.document import build_document
+from dynamo.features.console.api import load_files, read_files
+from dynamo.rest.openapi_document import build_document
 from tests.support.made_up_cluster import MadeUpCluster
 from tests.support.routes import find_apis
 

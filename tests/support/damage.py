@@ -9,13 +9,13 @@ from random import Random
 
 from twisted.internet.defer import Deferred
 
-from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.record import Record
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES
+from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
 from dynamo.sim.world.memory_chunks import MemoryChunks
-from dynamo.storage.disk.chunks import digest_of
-from dynamo.storage.disk.lmdb import LmdbEngine
-from dynamo.storage.disk.lmdb_pages import PAGE_BYTES
-from dynamo.storage.state.node_state import BucketTable, NodeState
 from tests.support.disk import build_records, draft, now
 
 BUCKET = Bucket("b").create(1, 1, BucketProperties())

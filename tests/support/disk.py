@@ -8,20 +8,20 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from dynamo.background.housekeeping import ChunkSweep
-from dynamo.core.versions.record import Record, Version, make_draft
+from dynamo.kernel.model.record import Record, Version, make_draft
+from dynamo.kernel.repair.housekeeping import ChunkSweep
+from dynamo.kernel.storage.disk.chunks import Chunks, digest_of
+from dynamo.kernel.storage.disk.engine import Engine
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.preloader import Preloader
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.hints import HintStore
+from dynamo.kernel.storage.records.key_index import KeyIndex
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.runtime.worker_threads import Run, run_here
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.storage.disk.chunks import Chunks, digest_of
-from dynamo.storage.disk.engine import Engine
-from dynamo.storage.disk.group_commit import GroupCommitter
-from dynamo.storage.disk.preloader import Preloader
-from dynamo.storage.disk.worker_threads import Run, run_here
-from dynamo.storage.records import accounting
-from dynamo.storage.records.hints import HintStore
-from dynamo.storage.records.key_index import KeyIndex
-from dynamo.storage.records.merkle_index import MerkleIndex
-from dynamo.storage.records.record_store import RecordStore
 
 T = TypeVar("T")
 BUCKET_ID = b"bucket-1"

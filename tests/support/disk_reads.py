@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dynamo.coordinator.reads import PATIENCE_S
-from dynamo.storage.disk.preloader import Preloader
+from dynamo.kernel.coordinator.reads import PATIENCE_S
+from dynamo.kernel.storage.disk.preloader import Preloader
 from tests.support.cluster import TestCluster
 
 

@@ -10,26 +10,6 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.api.forms_api import FormsApi
-from dynamo.api.objects_api import ObjectsApi
-from dynamo.api.server.request_body import BufferedBody
-from dynamo.api.server.site import Site, site
-from dynamo.coordinator.buckets.bucket_totals import BucketTotal
-from dynamo.coordinator.coordinator import Coordinator
-from dynamo.coordinator.requests import (
-    Attempt,
-    ListEntry,
-    Page,
-    ReadResult,
-    RequestOptions,
-    Upload,
-    WriteResult,
-    require_client,
-    stays,
-)
-from dynamo.core.versions.bucket import Bucket, BucketProperties
-from dynamo.core.versions.hybrid_clock import HybridClock, wall_ms_of
-from dynamo.core.versions.record import EMPTY, Context, Record, Version, make_draft
 from dynamo.errors import (
     BucketExists,
     FileExists,
@@ -41,13 +21,33 @@ from dynamo.errors import (
     Replaced,
     TooLarge,
 )
-from dynamo.wire.context_token import ContextTokens
+from dynamo.http.request_body import BufferedBody
+from dynamo.http.site import Site, site
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import (
+    Attempt,
+    ListEntry,
+    Page,
+    ReadResult,
+    RequestOptions,
+    Upload,
+    WriteResult,
+    require_client,
+    stays,
+)
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
+from dynamo.kernel.model.record import EMPTY, Context, Record, Version, make_draft
+from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.rest.forms_api import FormsApi
+from dynamo.rest.objects_api import ObjectsApi
 
 WALL_MS = 1_700_000_000_000
 
 
 class FakeCoordinator(Coordinator):
-    """A replacement for `dynamo.coordinator.coordinator.Coordinator` without other nodes.
+    """A replacement for `dynamo.kernel.coordinator.coordinator.Coordinator` without other nodes.
 
     It follows all rules of the data model, such as contexts and siblings. Every result says that
     `replicas` have answered. Bodies above `inline_max` bytes are stored as chunks, and `stream`
@@ -400,7 +400,7 @@ class FakeCoordinator(Coordinator):
 def client_site(coordinator: FakeCoordinator, clock: Any = None, **options: Any) -> Site:
     """Return the server of a node's API port, with the forms and `/v1` for files.
 
-    `options` are those of `dynamo.api.server.site.site`.
+    `options` are those of `dynamo.http.site.site`.
     """
     forms = FormsApi(coordinator, lambda: {"n1": "Live", "n2": "Down"})
     options = {"reactor": clock or Clock(), "body_limit": 1 << 24, **options}

@@ -19,9 +19,9 @@ import attrs
 from blake3 import blake3
 from click.testing import CliRunner, Result
 
-from dynamo.cli.node_client import Timing
 from dynamo.cli.root import root
-from dynamo.cli.session import Session
+from dynamo.client.node_client import Timing
+from dynamo.client.session import Session
 
 NOW = 1_800_000_000.0
 """The wall clock of all tests: 15 January 2027, 08:00 UTC."""

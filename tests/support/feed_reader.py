@@ -1,6 +1,6 @@
 """A reader of a bucket's feed in a cluster in one process."""
 
-from dynamo.core.feed.changes import EVERYTHING
+from dynamo.features.feed.rules.changes import EVERYTHING
 
 
 class Reader:

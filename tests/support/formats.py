@@ -11,16 +11,16 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from dynamo.storage.disk.engine import TABLES
-from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.storage.disk.engine import TABLES
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
-PACKAGES = ("dynamo.core", "dynamo.wire", "dynamo.storage")
+PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
 MARKS = {
-    "dynamo.wire.context_token": ("FORMAT", "UNSIGNED_FORMAT"),
-    "dynamo.wire.gossip_codec": ("VERSION",),
-    "dynamo.wire.peer_messages": ("FORMAT", "ENVELOPE"),
-    "dynamo.wire.row_codec": ("FORMAT",),
+    "dynamo.kernel.wire.context_token": ("FORMAT", "UNSIGNED_FORMAT"),
+    "dynamo.kernel.gossip.codec": ("VERSION",),
+    "dynamo.kernel.wire.peer_messages": ("FORMAT", "ENVELOPE"),
+    "dynamo.kernel.wire.row_codec": ("FORMAT",),
 }
 """The constants for first bytes, by module. Those whose name ends with `_FORMAT` are found too."""
 

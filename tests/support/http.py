@@ -18,8 +18,8 @@ from twisted.logger import LogLevel
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from dynamo.api.server.channel import Channel
-from dynamo.api.server.site import Site
+from dynamo.http.channel import Channel
+from dynamo.http.site import Site
 from tests.support.logs import hearing
 
 

@@ -15,10 +15,10 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, MissingChunks, NotReady, PeerBroke, PeerUnreachable
 from dynamo.errors import StorageFull as Full
-from dynamo.wire import error_codec, node_info, peer_messages
-from dynamo.wire.gossip_codec import BadDatagram
-from dynamo.wire.node_info import NodeInfo
-from dynamo.wire.peer_messages import ErrorReply, PeerReply, PeerRequest
+from dynamo.kernel.gossip.codec import BadDatagram
+from dynamo.kernel.wire import error_codec, node_info, peer_messages
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.peer_messages import ErrorReply, PeerReply, PeerRequest
 
 if TYPE_CHECKING:
     from tests.support.cluster_node import TestNode

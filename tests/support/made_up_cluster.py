@@ -15,10 +15,10 @@ from typing import Any
 
 import msgspec
 
-from dynamo.core.delivery.deliveries import DeliveryStatus
-from dynamo.core.problems.rules import find_problems
-from dynamo.core.problems.snapshot import Neighbour, Partitions, Problem, Snapshot
-from dynamo.core.ring.hosts import member_name
+from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.kernel.hosts import member_name
+from dynamo.ops.problems.rules.cluster_rules import find_problems
+from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Snapshot
 
 ROWS_MAX = 1024
 TASKS = ("handoff", "antientropy", "scrub", "tombstones", "transfer")

@@ -14,7 +14,7 @@ import gc
 from twisted.application.service import IServiceMaker
 from twisted.plugin import getPlugins
 
-from dynamo.api.console_api import load_files
+from dynamo.features.console.api import load_files
 
 load_files()
 list(getPlugins(IServiceMaker))

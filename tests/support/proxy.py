@@ -10,7 +10,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.ssl import PrivateCertificate
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
-from dynamo.wire.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue
 
 
 def with_tls(factory, host: str, clock):

@@ -14,7 +14,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from dynamo.wire.protocol import (
+from dynamo.kernel.wire.protocol import (
     CONDITIONAL_WRITES,
     FORWARDED_WRITES,
     HOSTS_AND_FEEDS,

@@ -11,9 +11,9 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from dynamo.cluster.layout.ring_changes import RingChanges
-from dynamo.cluster.layout.service import LayoutService
-from dynamo.core.layout.layout import Layout
+from dynamo.kernel.membership.layout.ring_changes import RingChanges
+from dynamo.kernel.membership.layout.service import LayoutService
+from dynamo.kernel.ring.layout.layout import Layout
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 

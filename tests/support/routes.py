@@ -6,9 +6,11 @@ from importlib import import_module
 from pkgutil import walk_packages
 from typing import Any
 
-import dynamo.api
-from dynamo.api.peer_api import PeerApi
-from dynamo.api.s3.s3_api import S3Api
+import dynamo.features
+import dynamo.ops
+import dynamo.rest
+from dynamo.features.s3.s3_api import S3Api
+from dynamo.kernel.peers.api import PeerApi
 
 OTHER_PORTS = (PeerApi, S3Api)
 
@@ -17,7 +19,8 @@ def find_apis() -> list[Any]:
     """Return every class with routes of the API port."""
     found = {
         name: api
-        for module in walk_packages(dynamo.api.__path__, "dynamo.api.")
+        for package in (dynamo.rest, dynamo.ops, dynamo.features)
+        for module in walk_packages(package.__path__, f"{package.__name__}.")
         for name, api in vars(import_module(module.name)).items()
         if isinstance(api, type) and "app" in vars(api) and api not in OTHER_PORTS
     }

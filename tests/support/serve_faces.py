@@ -7,9 +7,9 @@ from typing import Any
 
 from twisted.internet import reactor as _reactor
 
-from dynamo.api.forms_api import FormsApi
-from dynamo.api.objects_api import ObjectsApi
-from dynamo.api.server.site import site
+from dynamo.http.site import site
+from dynamo.rest.forms_api import FormsApi
+from dynamo.rest.objects_api import ObjectsApi
 from tests.support.fake_coordinator import FakeCoordinator
 
 reactor: Any = _reactor

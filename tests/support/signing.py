@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import attrs
 
-from dynamo.core.access.signature_v4 import sign, signing_key
+from dynamo.features.access.rules.signature_v4 import sign, signing_key
 
 
 @attrs.frozen

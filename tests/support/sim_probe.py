@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.protocol import ClientFactory, DatagramProtocol, Protocol
 
-from dynamo.core.layout.layout import NONE, Layout
+from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.sim.faults.faults import Faults
 from dynamo.sim.world.network import Machine
 from dynamo.sim.world.plan import PlannedFault

@@ -11,8 +11,8 @@ from typing import Any
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
-from dynamo.coordinator.requests import RequestOptions, Upload
-from dynamo.core.versions.bucket import BucketProperties
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.world.world import World
 from tests.support.cluster import Body
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.requests import RequestOptions, Upload
 from dynamo.errors import DynamoError
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from tests.support.cluster import Body, TestCluster
 from tests.support.cluster_node import TestNode
 from tests.support.disk import sweep_chunks

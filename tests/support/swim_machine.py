@@ -6,11 +6,11 @@ import random
 
 import msgspec
 
-from dynamo.core.swim.effects import Effect, MemberChanged, SendDatagram
-from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.swim.member import Liveness, MemberId, MemberRecord, Update
-from dynamo.core.swim.messages import Ack, GossipMessage, Message, Ping, State
-from dynamo.core.swim.settings import LAN, GossipSettings
+from dynamo.kernel.gossip.swim.effects import Effect, MemberChanged, SendDatagram
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord, Update
+from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Ping, State
+from dynamo.kernel.gossip.swim.settings import LAN, GossipSettings
 
 CLUSTER = "test"
 

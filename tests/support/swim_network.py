@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from dynamo.core.ring.hosts import hosts_of, member_name
-from dynamo.core.swim.effects import (
+from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec, encode_state
+from dynamo.kernel.gossip.swim.effects import (
     Effect,
     ExchangeState,
     GossipStopped,
@@ -25,11 +25,11 @@ from dynamo.core.swim.effects import (
     ProbeByStream,
     SendDatagram,
 )
-from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.swim.member import Liveness, MemberId, MemberRecord
-from dynamo.core.swim.messages import DATAGRAM_BYTES_MAX, KINDS, State
-from dynamo.core.swim.settings import LAN, GossipSettings
-from dynamo.wire.gossip_codec import BadDatagram, GossipCodec, encode_state
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
+from dynamo.kernel.gossip.swim.messages import DATAGRAM_BYTES_MAX, KINDS, State
+from dynamo.kernel.gossip.swim.settings import LAN, GossipSettings
+from dynamo.kernel.hosts import hosts_of, member_name
 from tests.support.agenda import Agenda
 from tests.support.swim_node import Node, Seen, check_invariants, check_verdict
 

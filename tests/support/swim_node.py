@@ -8,12 +8,12 @@ from typing import Any
 
 import attrs
 
-from dynamo.core.swim import suspicion
-from dynamo.core.swim.broadcast_queue import QUEUE_MAX
-from dynamo.core.swim.effects import MemberChanged
-from dynamo.core.swim.machine import SwimMachine
-from dynamo.core.swim.member import Liveness, MemberRecord
-from dynamo.wire.gossip_codec import GossipCodec
+from dynamo.kernel.gossip.codec import GossipCodec
+from dynamo.kernel.gossip.swim import suspicion
+from dynamo.kernel.gossip.swim.broadcast_queue import QUEUE_MAX
+from dynamo.kernel.gossip.swim.effects import MemberChanged
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 
 
 @attrs.frozen

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from dynamo.coordinator.requests import (
+from dynamo.features.versioning.rules.file_versions import VERSIONING
+from dynamo.features.versioning.version_changes import change_notes
+from dynamo.kernel.coordinator.requests import (
     Attempt,
     ReadResult,
     RequestOptions,
@@ -12,8 +14,6 @@ from dynamo.coordinator.requests import (
     VersionPage,
     WriteResult,
 )
-from dynamo.coordinator.versioning.version_changes import change_notes
-from dynamo.core.versions.file_versions import VERSIONING
 from tests.support.cluster import Body, TestCluster
 
 STRICT = RequestOptions(quorum="strict")

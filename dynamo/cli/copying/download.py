@@ -10,10 +10,10 @@ from urllib.parse import quote
 
 from blake3 import blake3
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.node_client import NodeClient, read_all
-from dynamo.cli.places import StoredPath
-from dynamo.cli.words import moment, plural, printable, size
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeClient, read_all
+from dynamo.client.places import StoredPath
+from dynamo.client.words import moment, plural, printable, size
 
 BLOCK = 256 * 1024
 

@@ -16,8 +16,8 @@ from contextlib import contextmanager, suppress
 from threading import Lock
 from typing import BinaryIO, Protocol
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.words import printable
+from dynamo.client.failure import Failure
+from dynamo.client.words import printable
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _CLASH = (errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EEXIST, errno.ELOOP)

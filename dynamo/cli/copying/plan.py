@@ -11,10 +11,10 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dynamo.cli.failure import NOT_THERE, WRONG_USE, Failure
-from dynamo.cli.node_client import NodeClient
-from dynamo.cli.places import StoredPath, files_in, find_file, has_files, not_there, read_path
-from dynamo.cli.words import printable
+from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.places import StoredPath, files_in, find_file, has_files, not_there, read_path
+from dynamo.client.words import printable
 
 Place = StoredPath | str
 """A place in the store, or a path on this machine. The path `-` is the standard input or output."""

@@ -13,9 +13,9 @@ from typing import BinaryIO
 from blake3 import blake3
 
 from dynamo.cli.copying.download import BLOCK, Download, FileReplaced
-from dynamo.cli.failure import Failure
-from dynamo.cli.node_client import NodeAnswer, NodeClient
-from dynamo.cli.places import StoredPath
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.places import StoredPath
 
 Count = Callable[[int], None]
 """Takes the number of bytes of the file that were copied so far. If a copy begins anew, the number

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from dynamo.cli.words import names, plural, size
+from dynamo.client.words import names, plural, size
 
 BUCKETS_MAX = 3
 DAY_S = 86400

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import click
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.login import Login
-from dynamo.cli.node_client import ANSWER_S
 from dynamo.cli.rollout.kubernetes import StatefulSet
 from dynamo.cli.rollout.steps import Rollout
-from dynamo.cli.session import Session
+from dynamo.client.failure import Failure
+from dynamo.client.login import Login
+from dynamo.client.node_client import ANSWER_S
+from dynamo.client.session import Session
 from dynamo.config import ConfigError, load
-from dynamo.wire.client_certificates import client_authorities
+from dynamo.config.client_certificates import client_authorities
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 

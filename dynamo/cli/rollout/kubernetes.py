@@ -7,9 +7,9 @@ from collections.abc import Callable
 from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
 
-from dynamo.cli.failure import NOT_ALLOWED, TRY_LATER, Failure
-from dynamo.cli.node_client import read_all
-from dynamo.cli.words import printable
+from dynamo.client.failure import NOT_ALLOWED, TRY_LATER, Failure
+from dynamo.client.node_client import read_all
+from dynamo.client.words import printable
 
 
 class Pod(NamedTuple):

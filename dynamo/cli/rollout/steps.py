@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 import click
 
-from dynamo.cli.failure import NOT_ALLOWED, TRY_LATER, Failure
 from dynamo.cli.health import Json, belongs, look_at_cluster
-from dynamo.cli.node_client import Timing
 from dynamo.cli.rollout.kubernetes import Pod, StatefulSet
-from dynamo.cli.session import Session
-from dynamo.cli.words import names, span
+from dynamo.client.failure import NOT_ALLOWED, TRY_LATER, Failure
+from dynamo.client.node_client import Timing
+from dynamo.client.session import Session
+from dynamo.client.words import names, span
 
 POLL_S = 2.0
 NEWS_S = 10.0

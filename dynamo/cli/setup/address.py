@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import click
 
-from dynamo.cli.node_list import is_loopback
+from dynamo.client.node_list import is_loopback
 
 ELSEWHERE = (("192.0.2.1", 9), ("2001:db8::1", 9))
 """Addresses that no machine has (RFC 5737, 3849). The way there is the way out of this machine."""

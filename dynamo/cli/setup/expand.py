@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dynamo.cli.failure import WRONG_USE, Failure
-from dynamo.cli.node_list import is_loopback
-from dynamo.cli.session import Session, confirm, with_yes
 from dynamo.cli.setup.address import check_address, choose_address
 from dynamo.cli.setup.own_node import CONF_HELP, SECRET, find_conf, invitation_notes, load_conf
 from dynamo.cli.setup.programs import start_command
-from dynamo.cli.words import names
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.node_list import is_loopback
+from dynamo.client.session import Session, confirm, with_yes
+from dynamo.client.words import names
 
 if TYPE_CHECKING:
     from dynamo.config import Config
@@ -79,7 +79,7 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
 def _choose_secret(configs: Sequence[Config], given: str) -> str:
     """Return the secret that the nodes have or are `given`, or else a new one."""
     from dynamo.config.secret_folder import new_secret
-    from dynamo.core.access.secret_strength import is_weak
+    from dynamo.config.secret_strength import is_weak
 
     found = {config.cluster.secrets[0] for config in configs if config.cluster.secrets}
     found |= {given} - {""}
@@ -147,7 +147,7 @@ def _restart(session: Session, config: Config) -> bool:
     """Let a node start again with its new configuration. Return False if it does not run."""
     from dynamo.config import restart_request
     from dynamo.config.seed_inquiry import ask_seeds, is_certified_by
-    from dynamo.wire.member_certificates import authority
+    from dynamo.kernel.wire.member_certificates import authority
 
     name, folder, cluster = config.node.name, config.node.data_dir, config.cluster
     start = start_command(str(config.file))

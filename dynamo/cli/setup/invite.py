@@ -7,8 +7,8 @@ from shlex import quote
 
 import click
 
-from dynamo.cli.failure import Failure
 from dynamo.cli.setup.own_node import CONF_HELP, find_conf, invitation_notes, load_conf
+from dynamo.client.failure import Failure
 
 
 @click.command()

@@ -11,9 +11,9 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from dynamo.cli.failure import WRONG_USE, Failure
-from dynamo.cli.known_members import memory_file
 from dynamo.cli.verbs.unit import DEFAULT_CONF
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.known_members import memory_file
 
 if TYPE_CHECKING:
     from dynamo.config import Config

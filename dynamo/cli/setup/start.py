@@ -8,9 +8,9 @@ from pathlib import Path
 
 import click
 
-from dynamo.cli.failure import WRONG_USE, Failure
 from dynamo.cli.setup.own_node import CONF_HELP, find_conf
 from dynamo.cli.setup.programs import run_node
+from dynamo.client.failure import WRONG_USE, Failure
 
 UNIT_FILE = "/etc/systemd/system/dynamo.service"
 

@@ -7,14 +7,14 @@ from typing import Any
 
 import click
 
-from dynamo.cli.failure import Failure
-from dynamo.cli.node_client import quoted
-from dynamo.cli.places import STORED_PATH
-from dynamo.cli.quantities import COUNT, DURATION, SIZE
-from dynamo.cli.session import Session, confirm, with_cluster, with_yes
-from dynamo.cli.terminal import print_table
-from dynamo.cli.verb_names import GroupWithOtherNames
-from dynamo.cli.words import MISSING, moment, number, plural, printable, size
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import quoted
+from dynamo.client.places import STORED_PATH
+from dynamo.client.quantities import COUNT, DURATION, SIZE
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_table
+from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.client.words import MISSING, moment, number, plural, printable, size
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
 

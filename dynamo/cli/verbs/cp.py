@@ -15,13 +15,13 @@ from dynamo.cli.copying.download import Download, FileReplaced
 from dynamo.cli.copying.local_target import Sink, StreamSink, TargetFolder
 from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_refused, read_place
 from dynamo.cli.copying.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
-from dynamo.cli.failure import NOT_THERE, Failure
-from dynamo.cli.node_client import NodeAnswer, NodeClient
-from dynamo.cli.places import ANY_PATH, StoredPath, has_files
-from dynamo.cli.session import Session, with_cluster
-from dynamo.cli.terminal import Bar
-from dynamo.cli.threads import work_on
-from dynamo.cli.words import plural, printable, size
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.places import ANY_PATH, StoredPath, has_files
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import Bar
+from dynamo.client.threads import work_on
+from dynamo.client.words import plural, printable, size
 
 FILES_AT_ONCE = 4
 FAILURES_MAX = 100

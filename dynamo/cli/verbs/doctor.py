@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from dynamo.cli.failure import NOT_THERE, Failure
 from dynamo.cli.health import exit_status, find_problems, tells_no_problems
 from dynamo.cli.machine import Finding, check_clock, check_configuration
-from dynamo.cli.session import Session, with_cluster
-from dynamo.cli.terminal import STYLES, print_text
 from dynamo.cli.verbs.unit import DEFAULT_CONF
-from dynamo.cli.words import moment, printable
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import STYLES, print_text
+from dynamo.client.words import moment, printable
 
 
 @click.command()

@@ -6,8 +6,8 @@ import sys
 
 import click
 
-from dynamo.cli.failure import WRONG_USE, Failure
-from dynamo.cli.login import (
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.login import (
     Login,
     check_credential,
     login_file,
@@ -18,9 +18,9 @@ from dynamo.cli.login import (
     set_login_aside,
     store_login,
 )
-from dynamo.cli.node_client import NodeClient
-from dynamo.cli.node_list import NodeList, node_url
-from dynamo.cli.session import Session
+from dynamo.client.node_client import NodeClient
+from dynamo.client.node_list import NodeList, node_url
+from dynamo.client.session import Session
 
 KEY_MARK = "DK"
 

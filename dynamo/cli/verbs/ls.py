@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from dynamo.cli.places import STORED_PATH, StoredPath, find_file, not_there, pages, read_path
-from dynamo.cli.session import Session, with_cluster
 from dynamo.cli.verbs.bucket import print_buckets
-from dynamo.cli.words import moment, plural, printable, size
+from dynamo.client.places import STORED_PATH, StoredPath, find_file, not_there, pages, read_path
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.words import moment, plural, printable, size
 
 
 @click.command()

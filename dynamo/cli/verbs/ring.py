@@ -9,14 +9,14 @@ from typing import Any
 
 import click
 
-from dynamo.cli.completion import complete_member
-from dynamo.cli.failure import NOT_THERE, WARN, WRONG_USE, Failure
 from dynamo.cli.health import change_text, processes_of
-from dynamo.cli.node_client import NodeClient
-from dynamo.cli.session import Session, confirm, with_cluster, with_yes
-from dynamo.cli.terminal import Bar
-from dynamo.cli.words import names, plural, printable, size, span
-from dynamo.core.input.quantities import read_number
+from dynamo.client.completion import complete_member
+from dynamo.client.failure import NOT_THERE, WARN, WRONG_USE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import Bar
+from dynamo.client.words import names, plural, printable, size, span
+from dynamo.text.quantities import read_number
 
 Json = Mapping[str, Any]
 

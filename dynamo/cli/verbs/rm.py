@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from dynamo.cli.failure import WRONG_USE, Failure
-from dynamo.cli.node_client import NodeClient
-from dynamo.cli.places import (
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.places import (
     STORED_PATH,
     StoredPath,
     files_in,
@@ -20,10 +20,10 @@ from dynamo.cli.places import (
     not_there,
     read_path,
 )
-from dynamo.cli.session import Session, confirm, with_cluster, with_yes
-from dynamo.cli.terminal import Bar
-from dynamo.cli.threads import work_on
-from dynamo.cli.words import names, plural, printable
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import Bar
+from dynamo.client.threads import work_on
+from dynamo.client.words import names, plural, printable
 
 FILES_AT_ONCE = 4
 COUNTED_MAX = 10_000

@@ -17,11 +17,11 @@ from dynamo.cli.health import (
     processes_of,
     state_of,
 )
-from dynamo.cli.reports.deliveries import print_deliveries
 from dynamo.cli.reports.room import room_sentences
-from dynamo.cli.session import Session, with_cluster
-from dynamo.cli.terminal import STYLES, print_table, print_text
-from dynamo.cli.words import MISSING, names, number, plural, printable
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import STYLES, print_table, print_text
+from dynamo.client.words import MISSING, names, number, plural, printable
+from dynamo.features.deliveries.report import print_deliveries
 
 ROWS_MAX = 20
 """Healthy members that are listed without --all."""

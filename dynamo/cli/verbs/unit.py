@@ -7,10 +7,10 @@ import sys
 
 import click
 
-from dynamo.cli.failure import Failure
 from dynamo.cli.setup.programs import find_program, list_twistd_arguments
-from dynamo.core.input.text import unquote
-from dynamo.core.ring.hosts import PROCESSES_MAX
+from dynamo.client.failure import Failure
+from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.text.text import unquote
 
 DEFAULT_CONF = "/etc/dynamo/node.yaml"
 

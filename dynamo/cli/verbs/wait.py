@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.failure import Failure
 from dynamo.cli.health import look_at_cluster
-from dynamo.cli.quantities import SECONDS
-from dynamo.cli.session import Session, with_cluster
-from dynamo.cli.terminal import Bar
-from dynamo.cli.words import span
+from dynamo.client.failure import Failure
+from dynamo.client.quantities import SECONDS
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import Bar
+from dynamo.client.words import span
 
 POLL_S = 0.5
 NEWS_S = 10.0

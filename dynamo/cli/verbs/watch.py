@@ -10,10 +10,10 @@ from http.client import HTTPException, HTTPResponse
 
 import click
 
-from dynamo.cli.failure import NOT_THERE, Failure
-from dynamo.cli.node_client import NodeClient, read_all
-from dynamo.cli.session import Session, with_cluster
-from dynamo.cli.words import moment, printable
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.node_client import NodeClient, read_all
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.words import moment, printable
 
 PAST = 10
 SILENCE_S = 40.0

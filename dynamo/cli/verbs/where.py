@@ -7,12 +7,12 @@ from typing import Any
 
 import click
 
-from dynamo.cli.failure import NOT_THERE, TRY_LATER, Failure
-from dynamo.cli.node_client import quoted
-from dynamo.cli.places import STORED_PATH, read_file_path
-from dynamo.cli.session import Session, with_cluster
-from dynamo.cli.terminal import print_table
-from dynamo.cli.words import moment, names, plural, size
+from dynamo.client.failure import NOT_THERE, TRY_LATER, Failure
+from dynamo.client.node_client import quoted
+from dynamo.client.places import STORED_PATH, read_file_path
+from dynamo.client.session import Session, with_cluster
+from dynamo.client.terminal import print_table
+from dynamo.client.words import moment, names, plural, size
 
 Json = Mapping[str, Any]
 

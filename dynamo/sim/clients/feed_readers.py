@@ -10,7 +10,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from dynamo.core.feed.changes import EVERYTHING
+from dynamo.features.feed.rules.changes import EVERYTHING
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.client import PATIENCE_S
 from dynamo.sim.clients.http_client import HttpClient, Response

@@ -12,8 +12,8 @@ from random import Random
 
 import attrs
 
-from dynamo.core.versions.bucket import BucketProperties
-from dynamo.core.versions.file_versions import Versioning
+from dynamo.features.versioning.rules.file_versions import Versioning
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.world.plan import Operation, PlannedFault
 
 

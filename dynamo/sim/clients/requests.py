@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from dynamo.core.versions.bucket import BucketProperties
-from dynamo.core.versions.names import encode_key, encode_segment
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.sim.clients.http_client import request_bytes
 
 _BOUNDARY = b"simulated-form-boundary"

@@ -17,7 +17,7 @@ from typing import Any
 
 import attrs
 
-from dynamo.core.versions.record import REPLACED_MAX, RETRIED_MS
+from dynamo.kernel.model.record import REPLACED_MAX, RETRIED_MS
 from dynamo.sim.clients.races import EXACT
 from dynamo.sim.world.plan import LASTING_S, Operation, Plan, PlannedFault
 

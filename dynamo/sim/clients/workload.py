@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from random import Random
 
-from dynamo.core.versions.bucket import BucketProperties
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.world.plan import LASTING_S, Operation, PlannedFault
 

@@ -12,16 +12,16 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from dynamo.core.versions.actors import random_epoch
+from dynamo.kernel.model.actors import random_epoch
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.lmdb_file import Gap
+from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
+from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
 from dynamo.sim.faults.processes import Processes
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.plan import PlannedFault
-from dynamo.storage.disk.chunks import digest_of
-from dynamo.storage.disk.lmdb_file import Gap
-from dynamo.storage.records import record_rows
-from dynamo.storage.salvage.rebuild import DERIVED, Rebuild
-from dynamo.storage.salvage.replacement import Circumstances, finish_store
 
 if TYPE_CHECKING:
     from dynamo.sim.world.disk import DiskView, SimulatedDrive

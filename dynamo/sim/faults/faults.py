@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
-from dynamo.core.ring.hosts import host_of, hosts_of
+from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.faults.disks import DISK_KINDS, SPOILING, Disks
 from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
@@ -25,7 +25,7 @@ from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
 from dynamo.sim.world.plan import LASTING_S, PlannedFault
 
 if TYPE_CHECKING:
-    from dynamo.core.layout.layout import Layout
+    from dynamo.kernel.ring.layout.layout import Layout
     from dynamo.sim.world.disk import SimulatedDrive
     from dynamo.sim.world.world import World
 

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from dynamo.core.ring.hosts import member_name
+from dynamo.kernel.hosts import member_name
+from dynamo.kernel.storage.state.layout_store import OUT_ROW
 from dynamo.sim.faults.network import FIREWALLS
 from dynamo.sim.faults.processes import Processes
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
-from dynamo.storage.state.layout_store import OUT_ROW
 
 if TYPE_CHECKING:
-    from dynamo.core.layout.layout import Layout
+    from dynamo.kernel.ring.layout.layout import Layout
     from dynamo.sim.world.world import World
 
 COUNTS = (1, 1, 2, 2, 2, 3)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import msgspec
 
-from dynamo.core.ring.hosts import host_of, hosts_of
+from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.faults.processes import RESTART_S, Processes
@@ -23,7 +23,7 @@ from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
 
 if TYPE_CHECKING:
-    from dynamo.core.layout.layout import Layout
+    from dynamo.kernel.ring.layout.layout import Layout
     from dynamo.sim.world.world import Host, World
 
 API_PORT = 8001

@@ -16,7 +16,7 @@ from random import Random
 
 import attrs
 
-from dynamo.core.ring.ring import Ring, RingMember
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import KNOWN, SMALL
 from dynamo.sim.faults.ring_changes import STAYING_MIN
 from dynamo.sim.world.plan import Operation, PlannedFault

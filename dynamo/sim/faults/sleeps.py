@@ -16,8 +16,8 @@ from typing import Any
 
 import attrs
 
-from dynamo.core.ring.ring import Ring, RingMember
-from dynamo.core.versions.bucket import Bucket
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import BUCKETS, KNOWN, SMALL
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS
 from dynamo.sim.faults.scenarios import COPIES, ZONE, Scenarios

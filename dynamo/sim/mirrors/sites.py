@@ -15,7 +15,7 @@ from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, World
-from dynamo.wire.xml_tree import read_tree
+from dynamo.text.xml_tree import read_tree
 
 S3_PORT = 9001
 BUCKET = "box"

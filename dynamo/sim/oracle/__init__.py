@@ -20,7 +20,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from dynamo.core.layout.layout import Layout
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.wire.context_token import ContextTokens
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import APART_KEYS
 from dynamo.sim.oracle.buckets import BucketChecks
@@ -40,7 +41,6 @@ from dynamo.sim.world.history import BucketChange, History
 from dynamo.sim.world.schedule import EPOCH_S, START_S
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import Host, World
-from dynamo.wire.context_token import ContextTokens
 
 SETTLE_S = 120.0
 """Time in which the cluster must come to rest."""

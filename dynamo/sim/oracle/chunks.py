@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 import attrs
 
-from dynamo.core.versions.record import Record
+from dynamo.kernel.model.record import Record
 from dynamo.sim.world.disk import SimulatedDrive
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.core.versions.bucket import Bucket
-from dynamo.core.versions.record import EMPTY, Context, Record, Version
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import EMPTY, Context, Record, Version
 from dynamo.sim.world.history import Place
 
 

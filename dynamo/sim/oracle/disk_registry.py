@@ -10,10 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from dynamo.core.layout.layout import NONE, Layout
-from dynamo.core.versions.bucket import Bucket
-from dynamo.core.versions.record import EMPTY, Context, Record, Version
 from dynamo.errors import Corrupt
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import EMPTY, Context, Record, Version
+from dynamo.kernel.ring.layout.layout import NONE, Layout
+from dynamo.kernel.storage.records import hints, record_rows, row_keys
+from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
+from dynamo.kernel.wire.row_codec import LAYOUT, META, STATE
 from dynamo.sim.oracle.chunks import ChunkChecks
 from dynamo.sim.oracle.disk_mirror import Located, Mirror, covers, describe, knows
 from dynamo.sim.oracle.hints import HintChecks
@@ -21,12 +24,9 @@ from dynamo.sim.oracle.visibility import Dot, Losses, Visibility
 from dynamo.sim.world.history import History, Place
 from dynamo.sim.world.schedule import START_S
 from dynamo.sim.world.tally import Tally
-from dynamo.storage.records import hints, record_rows, row_keys
-from dynamo.storage.state.layout_store import LAYOUT_ROW
-from dynamo.wire.row_codec import LAYOUT, META, STATE
 
 RESERVED = 3
-"""Number of "~" in the actor names of reserved dots (`dynamo.core.versions.reservations`). A node
+"""Number of "~" in the actor names of reserved dots (`dynamo.kernel.model.reservations`). A node
 uses them for writes that other nodes coordinate."""
 
 Changes = Mapping[str, Mapping[bytes, tuple[bytes | None, bytes | None]]]

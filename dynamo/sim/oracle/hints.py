@@ -12,13 +12,13 @@ from typing import Any, Protocol
 
 import attrs
 
-from dynamo.core.versions.record import Context, Record
 from dynamo.errors import Corrupt
+from dynamo.kernel.model.record import Context, Record
+from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.wire.row_codec import HINT
 from dynamo.sim.oracle.disk_mirror import Mirror, covers
 from dynamo.sim.oracle.visibility import Losses
 from dynamo.sim.world.schedule import START_S
-from dynamo.storage.records import row_keys
-from dynamo.wire.row_codec import HINT
 
 Place = tuple[str, bytes]
 """A node, and the row of a hint on its drive."""

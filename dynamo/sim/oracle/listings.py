@@ -8,7 +8,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.clients.workload import BUCKETS

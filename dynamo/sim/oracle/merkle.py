@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from dynamo.core.ring.ring import position
-from dynamo.core.versions.record import EMPTY, Record
+from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.ring.ring import position
+from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.sim.oracle.disk_mirror import Located, describe
-from dynamo.storage.records import record_rows
-from dynamo.storage.records.record_rows import RECORDS
 
 if TYPE_CHECKING:
+    from dynamo.kernel.storage.records.merkle_index import MerkleIndex
     from dynamo.sim.oracle.ring_changes import RingChecks
-    from dynamo.storage.records.merkle_index import MerkleIndex
 
 AGAIN_S = 1.0
 """Time between two looks."""

@@ -15,9 +15,9 @@ from typing import Protocol
 
 import attrs
 
-from dynamo.cluster.layout.trackers import FOLLOW_S
-from dynamo.core.layout.layout import Layout
-from dynamo.core.ring.ring import RingMember
+from dynamo.kernel.membership.layout.trackers import FOLLOW_S
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import RingMember
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, knows

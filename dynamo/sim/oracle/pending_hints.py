@@ -11,7 +11,7 @@ from functools import partial
 
 import attrs
 
-from dynamo.core.versions.bucket import BucketProperties
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.listings import WHOLE, ListingChecks

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 import attrs
 
-from dynamo.core.ring.hosts import hosts_of
-from dynamo.core.versions.file_versions import versioning_of
-from dynamo.core.versions.record import EMPTY, Record
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.oracle.disk_mirror import covers, describe

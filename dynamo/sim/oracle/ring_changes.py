@@ -14,11 +14,11 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
-from dynamo.core.layout.layout import NONE, Layout
-from dynamo.core.ring.hosts import host_of, is_first, member_name
-from dynamo.core.ring.ring import Ring, RingMember
-from dynamo.core.versions.record import EMPTY, Record
-from dynamo.interfaces import ClusterView
+from dynamo.kernel.hosts import host_of, is_first, member_name
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.ring.layout.layout import NONE, Layout
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, describe

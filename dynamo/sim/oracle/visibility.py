@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from dynamo.core.versions.record import Context, Record, Version
+from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.sim.oracle.disk_mirror import Mirror, dots_of, knows
 from dynamo.sim.world.history import History
 

@@ -1,9 +1,9 @@
 """The simulated disk of a machine, and the faults that it can have.
 
 A `SimulatedDrive` holds the data and outlives the node. `SimulatedDrive.open` gives the node a
-`SimDisk`. This is a `dynamo.storage.disk.disk.Disk` that uses scheduled calls instead of threads.
-`disk_engine` and `disk_chunks` describe what remains of the tables and the chunk files after a
-kill or a power cut.
+`SimDisk`. This is a `dynamo.kernel.storage.disk.disk.Disk` that uses scheduled calls instead of
+threads. `disk_engine` and `disk_chunks` describe what remains of the tables and the chunk files
+after a kill or a power cut.
 
 All random numbers come from the `rng` that the drive is given. So the same seed and the same order
 of calls give the same run.
@@ -21,12 +21,12 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.runtime.worker_threads import Run
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
 from dynamo.sim.world.disk_engine import Changes, DriveReader, SimEngine, Store, StoreView
 from dynamo.sim.world.disk_timing import DiskLatency, Process, Scheduler, SimPreloader, SimWriter
 from dynamo.sim.world.memory_engine import Table
-from dynamo.storage.disk.health import DiskHealth
-from dynamo.storage.disk.worker_threads import Run
 
 LATENCY_S = (0.0002, 0.002)
 """Shortest and longest time that an operation usually takes, in seconds."""

@@ -25,9 +25,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
+from dynamo.kernel.storage.disk.chunks import verify
+from dynamo.kernel.storage.disk.disk import CHUNK_THREADS
 from dynamo.sim.world.disk_timing import Process
-from dynamo.storage.disk.chunks import verify
-from dynamo.storage.disk.disk import CHUNK_THREADS
 
 WRITEBACK_S = 30.0
 """Seconds after which the kernel has written back a change of a directory by itself."""

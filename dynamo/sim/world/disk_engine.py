@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.storage.disk.engine import TABLES, Job
+from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
 from dynamo.sim.world.memory_engine import EverythingInMemory, MemoryTransaction, Table
-from dynamo.storage.disk.engine import TABLES, Job
-from dynamo.storage.disk.transaction import commit_jobs, is_freeing
 
 Changes = dict[str, dict[bytes, tuple[bytes | None, bytes | None]]]
 """The changes of a commit, by table and key: the old value and the new one. None means no value."""

@@ -21,9 +21,9 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
+from dynamo.kernel.storage.disk.preloader import Preloader
+from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.disk_engine import SimEngine
-from dynamo.storage.disk.preloader import Preloader
-from dynamo.storage.disk.worker_threads import run_here
 
 WAKE_S = 0.0001
 """Longest time in seconds until a thread or the reactor notices new work."""

@@ -1,4 +1,4 @@
-"""The chunk store in memory. It keeps all rules of `dynamo.storage.disk.chunks.Chunks`."""
+"""The chunk store in memory. It keeps all rules of `dynamo.kernel.storage.disk.chunks.Chunks`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from functools import partial
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFull
-from dynamo.storage.disk.chunks import digest_of, verify
-from dynamo.storage.disk.worker_threads import Run, run_here
+from dynamo.kernel.storage.disk.chunks import digest_of, verify
+from dynamo.runtime.worker_threads import Run, run_here
 
 
 class MemoryChunks:

@@ -15,8 +15,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
-from dynamo.storage.disk.engine import TABLES, Job, PageRun, TouchedPages
-from dynamo.storage.disk.transaction import JournaledTransaction, commit_jobs, is_freeing
+from dynamo.kernel.storage.disk.engine import TABLES, Job, PageRun, TouchedPages
+from dynamo.kernel.storage.disk.transaction import JournaledTransaction, commit_jobs, is_freeing
 
 
 class Table:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import zlib
 
-from dynamo.core.swim.messages import KINDS
 from dynamo.errors import DynamoError
-from dynamo.wire import peer_messages
-from dynamo.wire.gossip_codec import BadDatagram, GossipCodec
+from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec
+from dynamo.kernel.gossip.swim.messages import KINDS
+from dynamo.kernel.wire import peer_messages
 
 CLUSTER = "sim"
 """The name of every simulated cluster. These clusters have no secret, so the trace can show their

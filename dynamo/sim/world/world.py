@@ -29,7 +29,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
-from dynamo.core.ring.hosts import by_host, host_of, index_of, is_first, member_name
+from dynamo.kernel.hosts import by_host, host_of, index_of, is_first, member_name
 from dynamo.node import Node
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER

@@ -1,6 +1,6 @@
 """Stories of buckets that change while a node is cut off, sleeps, or hears of it late."""
 
-from dynamo.wire.peer_messages import BucketForward, BucketList, BucketMerge
+from dynamo.kernel.wire.peer_messages import BucketForward, BucketList, BucketMerge
 from tests.mutants.stories.stage import REFUSED, expect, shows
 
 

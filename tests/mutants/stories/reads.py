@@ -2,7 +2,7 @@
 
 from random import Random
 
-from dynamo.wire.peer_messages import Merge, Read
+from dynamo.kernel.wire.peer_messages import Merge, Read
 from tests.mutants.stories.stage import LARGE, REFUSED, expect, shows
 
 

@@ -12,7 +12,7 @@ import msgspec
 from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import PeerUnreachable
-from dynamo.replica.remote import RemoteReplica
+from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.shell import BUCKET, Cluster

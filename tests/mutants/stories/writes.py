@@ -1,8 +1,8 @@
 """Stories of writes that are concurrent, repeated or late. Of five nodes, a, b and c are owners."""
 
+from dynamo.kernel.wire.peer_messages import Merge, Reserve
 from dynamo.sim.clients import requests
 from dynamo.sim.shell import BUCKET
-from dynamo.wire.peer_messages import Merge, Reserve
 from tests.mutants.stories.stage import LARGE, expect, shows, writing
 
 

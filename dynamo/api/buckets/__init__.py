@@ -1,1 +1,0 @@
-"""The routes below `/v1/buckets/{bucket}` for old versions and for settings."""

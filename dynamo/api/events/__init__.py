@@ -1,1 +1,0 @@
-"""The streams of events to clients: `GET /v1/events`."""

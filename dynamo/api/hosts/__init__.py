@@ -1,1 +1,0 @@
-"""Shows a host with several processes as one node, whichever of them takes a request."""

@@ -1,1 +1,0 @@
-"""The operations for mirrors: their configuration, and the offers of other clusters."""

@@ -1,1 +1,0 @@
-"""Asking several nodes and waiting for enough of them, within time limits."""

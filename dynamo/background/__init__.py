@@ -1,1 +1,0 @@
-"""Background work that repairs, moves and cleans up data, in bounded steps."""

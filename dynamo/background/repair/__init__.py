@@ -1,1 +1,0 @@
-"""Repair: makes the copies of each key equal and complete again."""

@@ -1,0 +1,82 @@
+"""Names from the cluster for the shell's completion of a command line.
+
+A shell waits for them, so the cluster has little time to answer. Names that a shell could take for
+more than a name are left out, because anybody can choose the name of a file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from http.client import HTTPException
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from dynamo.client.node_client import quoted
+from dynamo.client.session import Session
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
+ANSWER_S = 0.15
+NAMES_MAX = 100
+_HARMLESS = re.compile(r"[\w.+@%:=,/][\w.+@%:=,/-]*")
+
+
+def complete_member(
+    ctx: click.Context, param: click.Parameter, incomplete: str
+) -> list[CompletionItem[str]]:
+    """Return the members whose names begin with `incomplete`."""
+    names = (member["name"] for member in _ask(ctx, "/v1/cluster", "members"))
+    return _items(names, incomplete)
+
+
+def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
+    """Return the buckets, folders and files whose names begin with `incomplete`."""
+    if "/" not in incomplete:
+        buckets = _ask(ctx, "/v1/buckets", "buckets")
+        return _items((f"{each['name']}/" for each in buckets), incomplete)
+    bucket, _, prefix = incomplete.partition("/")
+    if not bucket:
+        return []
+    url = f"/v1/buckets/{quoted(bucket)}/objects"
+    query = f"?prefix={quoted(prefix)}&delimiter=/&limit={NAMES_MAX}"
+    files = _ask(ctx, url + query, "objects", "prefixes")
+    keys = (each if isinstance(each, str) else each["key"] for each in files)
+    return _items((f"{bucket}/{key}" for key in keys), incomplete)
+
+
+def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
+    """Return what `complete_path` does, and let the shell look for files on this machine."""
+    from click.shell_completion import CompletionItem
+
+    # The shell offers its own files only if no others follow.
+    here = CompletionItem(incomplete, type="file")
+    if incomplete.startswith((".", "/", "~")):
+        return [here]
+    return [here, *complete_path(ctx, incomplete)]
+
+
+def _ask(ctx: click.Context, path: str, *fields: str) -> list[Any]:
+    """Return the lists in these fields of an answer, or nothing if there is none in time."""
+    root = ctx.find_root()
+    session = root.ensure_object(Session)
+    session.node = ctx.params.get("node") or root.params.get("node") or session.node
+    try:
+        answer = session.client(ANSWER_S).look(path)
+    except (OSError, HTTPException):
+        return []
+    if answer.status != 200:
+        return []
+    return [each for field in fields for each in answer.json()[field]]
+
+
+def _items(names: Iterable[str], incomplete: str) -> list[CompletionItem[str]]:
+    from click.shell_completion import CompletionItem
+
+    return [
+        CompletionItem(name)
+        for name in names
+        if name.startswith(incomplete) and _HARMLESS.fullmatch(name)
+    ]

@@ -1,0 +1,208 @@
+"""The credentials of the command line, and the file that keeps them.
+
+    DYNAMO_KEY            an access key, ID.SECRET
+    DYNAMO_ADMIN_TOKEN    the admin token
+    DYNAMO_CA             a file with the certificate authority of the cluster
+
+`dynamo login` stores the same in `~/.config/dynamo/login.json`, or below `$XDG_CONFIG_HOME`. Only
+its owner can read it. The variables come first.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from contextlib import suppress
+from functools import cache
+from ssl import PROTOCOL_TLS_CLIENT, SSLContext, SSLError, create_default_context
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.node_list import is_loopback
+from dynamo.text.credentials import tidy_key
+from dynamo.text.pem import read_certificates
+from dynamo.text.text import MARK, decode_text
+
+FILE_BYTES_MAX = 1024 * 1024
+REPLACED = ".replaced"
+
+_FOR_ADMIN = ("cluster", "problems", "events", "repair", "background", "keys", "room", "remotes")
+"""Words after `/v1/` in the paths for which a node wants the admin token."""
+
+
+class Login(NamedTuple):
+    """A cluster, and what the user needs to talk to it."""
+
+    node: str = ""
+    """URL of a node."""
+
+    key: str = ""
+    """An access key, ID.SECRET."""
+
+    admin_token: str = ""
+    ca: str = ""
+    """Certificates that the nodes' certificates must be signed with, in PEM. "" stands for those
+    that this machine trusts anyway."""
+
+    @property
+    def has_credentials(self) -> bool:
+        """Return True if there is anything to prove to a node who the user is."""
+        return bool(self.key or self.admin_token)
+
+    def credentials(self, url: str, path: str) -> list[str]:
+        """Return the credentials for a request to a node, the one that probably fits first.
+
+        The list is empty if others on the network could read them.
+        """
+        parts = urlsplit(url)
+        if parts.scheme != "https" and not is_loopback(parts.hostname or ""):
+            return []
+        both = [self.admin_token, self.key]
+        return [each for each in (both if _is_for_admin(path) else reversed(both)) if each]
+
+    def tls_context(self) -> SSLContext:
+        """Return the settings for connections over TLS. Raise `Failure` if `ca` is not valid."""
+        return _tls_context(self.ca)
+
+
+NO_LOGIN = Login()
+
+
+def _is_for_admin(path: str) -> bool:
+    words = path.partition("?")[0].split("/")[2:]
+    return (
+        words[:1] in ([word] for word in _FOR_ADMIN)
+        or words in (["ring"], ["ring", "plan"])
+        or (words[:1] == ["buckets"] and words[2:3] == ["keys"])
+    )
+
+
+@cache
+def _tls_context(ca: str) -> SSLContext:
+    if not ca:
+        return create_default_context()
+    context = SSLContext(PROTOCOL_TLS_CLIENT)
+    try:
+        context.load_verify_locations(cadata=ca)
+    except (SSLError, ValueError):
+        raise Failure(
+            "The certificate authority is damaged. Copy secrets/ca.pem from a node's data "
+            "directory again.",
+            WRONG_USE,
+        ) from None
+    return context
+
+
+def login_file() -> str | None:
+    """Return the path of the file, or None if this user has no home directory."""
+    folder = os.environ.get("XDG_CONFIG_HOME", "")
+    if not os.path.isabs(folder):
+        home = os.path.expanduser("~")
+        if not os.path.isabs(home):
+            return None
+        folder = os.path.join(home, ".config")
+    return os.path.join(folder, "dynamo", "login.json")
+
+
+def read_login() -> Login:
+    """Return the stored login. It is empty if there is none."""
+    path = login_file()
+    if path is None:
+        return NO_LOGIN
+    try:
+        with open(path, "rb") as file:
+            stored = json.loads(file.read(FILE_BYTES_MAX))
+        return Login(**{name: str(stored.get(name, "")) for name in Login._fields})
+    except (OSError, ValueError, AttributeError):
+        return NO_LOGIN
+
+
+def store_login(login: Login | None) -> None:
+    """Store a login, or delete the stored one. Raise `Failure` if that is not possible."""
+    path = login_file()
+    if path is None:
+        raise Failure("This user has no home directory. Set DYNAMO_KEY instead.")
+    try:
+        if login is None:
+            for each in filter(os.path.exists, (path, path + REPLACED)):
+                os.unlink(each)
+            return
+        os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
+        draft = f"{path}.{os.getpid()}"
+        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+            json.dump(login._asdict(), file, indent=1)
+        os.replace(draft, path)
+    except OSError as error:
+        raise Failure(f"{path} cannot be written: {error.strerror}.") from None
+
+
+def set_login_aside() -> str:
+    """Keep the stored login under another name, and return it. Nobody else may have its key."""
+    path = str(login_file())
+    os.replace(path, path + REPLACED)
+    return path + REPLACED
+
+
+def present_login(node: str) -> Login:
+    """Return the login for a node that the user named, "" if the user named none.
+
+    The stored credentials only go to nodes that prove to belong to the stored cluster, or to the
+    very node that they were stored with.
+    """
+    given = Login(
+        node,
+        read_variable("DYNAMO_KEY"),
+        read_variable("DYNAMO_ADMIN_TOKEN"),
+        _read_ca(os.environ.get("DYNAMO_CA", "")),
+    )
+    stored = read_login()
+    is_proved = stored.ca and urlsplit(node).scheme == "https"
+    if node and node != stored.node and not is_proved:
+        return given
+    if given.has_credentials:
+        stored = stored._replace(key="", admin_token="")
+    return Login(*(mine or kept for mine, kept in zip(given, stored, strict=True)))
+
+
+def read_variable(name: str) -> str:
+    """Return the credential in an environment variable, or ""."""
+    return check_credential(os.environ.get(name, ""), name)
+
+
+def check_credential(text: str, source: str) -> str:
+    """Return a credential without the blanks around it. Raise `Failure` if it cannot be sent."""
+    text = text.strip().removeprefix(MARK)
+    if not text.isprintable() or max(text, default="") > "\xff":
+        raise Failure(
+            f"{source} has a character that no key or token has, such as a curly quote or a line "
+            "break. Copy it again.",
+            WRONG_USE,
+        )
+    return tidy_key(text)
+
+
+def read_piped() -> str:
+    """Return the first line of the standard input, which may be a file as Windows saves it."""
+    line = sys.stdin.buffer.readline(FILE_BYTES_MAX)
+    # In UTF-16, the end of a line has a second byte.
+    for data in (line, line + b"\0"):
+        with suppress(ValueError):
+            return decode_text(data).strip()
+    raise Failure("The standard input is not UTF-8. Give the secret alone.", WRONG_USE)
+
+
+def _read_ca(path: str) -> str:
+    return read_ca(path) if path else ""
+
+
+def read_ca(path: str) -> str:
+    """Return the certificates in a file. Raise `Failure` if it cannot be read."""
+    try:
+        with open(path, "rb") as file:
+            return read_certificates(file.read(FILE_BYTES_MAX))
+    except OSError as error:
+        raise Failure(f"{path} cannot be read: {error.strerror}.", WRONG_USE) from None
+    except ValueError as error:
+        raise Failure(f"The certificate authority {path} {error}.", WRONG_USE) from None

@@ -1,0 +1,515 @@
+"""HTTP requests to the nodes of a cluster.
+
+If a node gives no answer, the next one is asked. If a node answers 503, the request is sent again
+later. Only requests that have the same effect however often they are sent are repeated in this way.
+For this reason, changes have an `Idempotency-Key`. Without it, a second try could undo what others
+have done since the first one.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import select
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from http.client import (
+    BadStatusLine,
+    HTTPConnection,
+    HTTPException,
+    HTTPMessage,
+    HTTPResponse,
+    HTTPSConnection,
+    IncompleteRead,
+    RemoteDisconnected,
+)
+from ssl import SSLCertVerificationError, SSLError
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
+
+from dynamo.client.failure import NOT_DONE, STATUSES, Failure
+from dynamo.client.login import NO_LOGIN, Login
+from dynamo.client.node_list import NodeList, short
+from dynamo.client.words import printable
+
+T = TypeVar("T")
+
+CONNECT_S = 2.0
+ANSWER_S = 15.0
+"""Longest time without any byte from a node that was asked."""
+
+GREETING_S = 3.0
+"""Longest time for the first answer on a connection. Only a frozen node is slower, because this
+answer costs little."""
+
+ROUNDS_MAX = 5
+"""Times that all nodes are asked if none answers, provided that one did before."""
+
+TRIES_MAX = 5
+"""Times that a request is sent if nodes answer 503."""
+
+WAIT_S = 0.5
+"""Time before the second try. It doubles with each further try."""
+
+WAITS_S_MAX = 60.0
+"""Longest time for which one request waits between tries, in total."""
+
+BODY_BYTES_MAX = 64 * 1024 * 1024
+
+_ENDS_ALL = ("no_such_bucket", "storage_full")
+"""Codes of errors that all files of a copy would meet."""
+
+_WRONG_TIME, _WRONG_NAME = (9, 10), (62, 64)
+"""OpenSSL's codes for a certificate that is not valid now, and for one of another host."""
+
+Read = Callable[[HTTPResponse], T]
+Blocks = Callable[[], Iterable[bytes]]
+
+
+class Timing(NamedTuple):
+    """The clocks of the command, in seconds."""
+
+    now: Callable[[], float]
+    """Returns a time that nobody can set."""
+
+    sleep: Callable[[float], None]
+    wall: Callable[[], float]
+    """Returns the time since the epoch."""
+
+
+class NodeAnswer(NamedTuple):
+    """A complete answer of a node."""
+
+    status: int
+    headers: HTTPMessage
+    body: bytes
+
+    def json(self) -> Any:
+        """Return the decoded body. Raise `Failure` if it is no JSON."""
+        try:
+            return json.loads(self.body)
+        except ValueError:
+            raise Failure("The answer is not JSON. Is this address really a node's?") from None
+
+
+class _PlainConnection(HTTPConnection):
+    """A connection without TLS.
+
+    Python imports a codec for international names to look up any host that is given as text. This
+    takes a tenth of the command's time, so the host is given as bytes.
+    """
+
+    def connect(self) -> None:
+        host: Any = self.host.encode() if self.host.isascii() else self.host
+        self.sock = socket.create_connection((host, self.port), self.timeout)
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+class _Tries:
+    """The tries of one request, and the pauses between them."""
+
+    def __init__(self, timing: Timing) -> None:
+        self._timing = timing
+        self._waited = 0.0
+        self.silent: set[str] = set()
+        """Nodes that gave no answer in this round."""
+        self.rounds = 0
+        self.busy = 0
+
+    def wait(self, number: int, at_least: float = 0.0) -> bool:
+        """Wait before the next try. Return False if that would take too long."""
+        seconds = max(WAIT_S * 2 ** (number - 1), at_least)
+        if self._waited + seconds > WAITS_S_MAX:
+            return False
+        self._waited += seconds
+        self._timing.sleep(seconds)
+        return True
+
+
+class NodeClient:
+    """A client with one connection. Each thread needs its own."""
+
+    def __init__(
+        self,
+        nodes: NodeList,
+        timing: Timing,
+        login: Login = NO_LOGIN,
+        *,
+        keep_errors: bool = False,
+        answer_s: float = ANSWER_S,
+    ) -> None:
+        """`login` has the user's credentials.
+
+        If `keep_errors`, a `Failure` has the node's answer as its document. `answer_s` is the
+        longest time without any byte from a node that was asked.
+        """
+        self.nodes = nodes
+        self.timing = timing
+        self._login = login
+        self._keep_errors = keep_errors
+        self._answer_s = answer_s
+        self._connection: HTTPConnection | None = None
+        self._url = ""
+        self._was_answered = False
+
+    def ask(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str | int] | None = None,
+        *,
+        body: Any = None,
+        blocks: Blocks | None = None,
+        headers: Mapping[str, str] | None = None,
+        accept: tuple[int, ...] = (),
+        repeat: bool = True,
+    ) -> NodeAnswer:
+        """Send a request, with `body` as JSON, and return the answer.
+
+        Raise `Failure` if the status is an error that is not in `accept`. Unless `repeat`, a
+        request that a node may have received is not sent again. `blocks` is described at
+        `exchange`.
+        """
+        sent = dict(headers or {})
+        if method in ("PUT", "DELETE"):
+            sent["Idempotency-Key"] = secrets.token_hex(16)
+        if body is not None:
+            data = json.dumps(body, ensure_ascii=False).encode()
+            sent |= {"Content-Type": "application/json", "Content-Length": str(len(data))}
+            blocks = lambda: (data,)  # noqa: E731
+        target = f"{path}?{urlencode(query, quote_via=quote)}" if query else path
+        answer = self.exchange(method, target, sent, read_all, blocks, repeat=repeat)
+        if answer.status == 403 and _field(answer, "code") == "access_denied":
+            answer = self._ask_again(answer, method, target, sent, blocks, repeat)
+        if answer.status >= 400 and answer.status not in accept:
+            raise self.failure(answer)
+        return answer
+
+    def cluster(self) -> NodeAnswer:
+        """Return the answer of `GET /v1/cluster`, and remember the members in it."""
+        self.nodes.wants_members = False
+        answer = self.ask("GET", "/v1/cluster", accept=(404,))
+        if answer.status == 404:
+            raise Failure(
+                f"{short(self.nodes.current)} is not where a node serves clients. That address is "
+                "listen.api in the node's configuration.",
+                ends_all=True,
+            )
+        self.nodes.learn(answer.json())
+        return answer
+
+    def look(self, path: str) -> NodeAnswer:
+        """Return the answer to one GET, whatever its status.
+
+        Raise `OSError` or `HTTPException` if the node gives none.
+        """
+        try:
+            connection = self._connect()
+            return read_all(_send(connection, "GET", path, self._credential(path), None)[0])
+        finally:
+            self.close()
+
+    def exchange(
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        read: Read[T],
+        blocks: Blocks | None = None,
+        *,
+        repeat: bool = True,
+    ) -> T:
+        """Send a request and return what `read` makes of the response.
+
+        `blocks` returns the body from its beginning. It is called for each try, and so may be
+        `read`. Without a Content-Length the body is sent in chunked coding.
+        """
+        if self.nodes.wants_members:
+            self._meet_members()
+        if not repeat:
+            self.close()
+        tries = _Tries(self.timing)
+        while True:
+            reused, sent = self._connection is not None, False
+            try:
+                connection = self._connect()
+                sent = True
+                all_headers = {**self._credential(target), **headers}
+                response, complete = _send(connection, method, target, all_headers, blocks)
+                self._was_answered = True
+                if response.status == 503:
+                    self._wait_for_room(read_all(response), tries)
+                    continue
+                result = read(response)
+                if response.will_close or not complete:
+                    self.close()
+                return result
+            except (OSError, HTTPException) as error:
+                self.close()
+                # A node that ends in the middle of an answer breaks TLS too.
+                if isinstance(error, SSLError) and not sent:
+                    raise self._untrusted(error) from None
+                if sent and not repeat:
+                    raise Failure(
+                        f"The connection broke before the answer came ({_why(error)}). The request "
+                        "may have been carried out. Look at `dynamo status`."
+                    ) from None
+                # A node may have closed an idle connection just before it was used again.
+                if not reused or isinstance(error, TimeoutError):
+                    self._try_another(tries, error)
+            except BaseException:
+                self.close()
+                raise
+
+    def failure(self, answer: NodeAnswer, text: str = "") -> Failure:
+        """Return the error that an answer describes, or that `text` describes better."""
+        detail = text or _field(answer, "detail")
+        code = _field(answer, "code") or _field(answer, "error")
+        if not detail:
+            detail = f"{short(self.nodes.current)} answered with status {answer.status}."
+            if answer.status < 500:
+                detail += " Is this listen.api of a node, and not its port for S3 or for nodes?"
+        if code == "no_credentials" and not text:
+            node = self.nodes.current
+            if self._login.has_credentials and not self._login.credentials(node, "/"):
+                detail += f" Yours is only sent over TLS. Use --node https://{short(node)}."
+            else:
+                detail += " Log in with `dynamo login`."
+        status = STATUSES.get(answer.status, NOT_DONE)
+        if code == "digest_mismatch":
+            status = NOT_DONE
+        return Failure(
+            detail if text else printable(detail),
+            status,
+            code,
+            document=answer.body if self._keep_errors else b"",
+            ends_all=code in _ENDS_ALL,
+        )
+
+    def give_up_node(self) -> None:
+        """Turn to another node, if there is one, because this one broke off an answer."""
+        self.close()
+        others = self.nodes.others({self.nodes.current})
+        if others:
+            self.nodes.turn_to(others[0], "broke off")
+
+    def close(self) -> None:
+        """Close the connection. The next request opens another one."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def _meet_members(self) -> None:
+        """Find out which nodes can be asked if this one goes down."""
+        try:
+            if self._login.key and not self._login.admin_token:
+                self._meet_nodes()
+            else:
+                self.cluster()
+        except Failure as failure:
+            if failure.ends_all:
+                raise  # No node answers.
+
+    def _meet_nodes(self) -> None:
+        """Find out the same for a user without the admin token, who may not list the members."""
+        self.nodes.wants_members = False
+        answer = self.ask("GET", "/v1/access", accept=(404,))
+        if answer.status == 404:
+            self.cluster()
+        self.nodes.learn_addresses(answer.json())
+
+    def _connect(self) -> HTTPConnection:
+        url = self.nodes.current
+        if self._connection is not None and (self._connection.sock is None or self._url != url):
+            self.close()
+        if self._connection is None:
+            parts = urlsplit(url)
+            host, timeout = parts.hostname or "", min(CONNECT_S, self._answer_s)
+            if parts.scheme == "https":
+                context = self._login.tls_context()
+                self._connection = HTTPSConnection(
+                    host, parts.port, timeout=timeout, context=context
+                )
+            else:
+                self._connection = _PlainConnection(host, parts.port, timeout=timeout)
+            self._url = url
+            self._connection.connect()
+            self._greet(self._connection)
+            if self._connection.sock is None:  # A proxy may close it after each answer.
+                self._connection.connect()
+            self._connection.sock.settimeout(self._answer_s)
+        return self._connection
+
+    def _credential(self, target: str, number: int = 0) -> dict[str, str]:
+        """Return the header with the user's credential for a request, if there is one."""
+        found = self._login.credentials(self.nodes.current, target)
+        return {"Authorization": f"Bearer {found[number]}"} if len(found) > number else {}
+
+    def _ask_again(
+        self,
+        answer: NodeAnswer,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        blocks: Blocks | None,
+        repeat: bool,
+    ) -> NodeAnswer:
+        """Send a request that was refused with the user's other credential, if there is one."""
+        other = self._credential(target, 1)
+        if not other:
+            return answer
+        return self.exchange(method, target, {**headers, **other}, read_all, blocks, repeat=repeat)
+
+    def _untrusted(self, error: SSLError) -> Failure:
+        """Return the error for a node with which no secure connection is possible."""
+        where = short(self.nodes.current)
+        if not isinstance(error, SSLCertVerificationError):
+            plain = where.replace("https://", "http://")
+            text = f"{where} does not talk TLS. A node without a certificate is at {plain}."
+        elif error.verify_code in _WRONG_NAME:
+            text = (
+                f"The certificate of {where} is for another host name. Use the address in the "
+                "node's advertise.api, or add this name to its advertise.names."
+            )
+        elif error.verify_code in _WRONG_TIME:
+            text = (
+                f"The certificate of {where} has ended or has not begun. Check the clocks of both "
+                "machines. If they are right, renew the certificate."
+            )
+        else:
+            text = (
+                f"The certificate of {where} is not trusted. If the node made it by itself, run "
+                f"`dynamo login {where} --ca FILE` with the file secrets/ca.pem from its data "
+                "directory."
+            )
+        return Failure(text, ends_all=True)
+
+    def _greet(self, connection: HTTPConnection) -> None:
+        """Raise an error if the node is frozen, or in another cluster than it was before."""
+        expected = self.nodes.expected_cluster(self._url)
+        if self._answer_s <= GREETING_S and not expected:
+            return  # The first request itself will show it soon.
+        connection.sock.settimeout(min(GREETING_S, self._answer_s))
+        connection.request("GET", "/", headers={"Accept": "application/json"})
+        answer = read_all(connection.getresponse())
+        if not expected or self._url.startswith("https:"):
+            return  # Over TLS the node's certificate has proved enough.
+        # A node that asks for keys does not tell strangers the name of its cluster. If it is in
+        # another one, it will refuse the user's key.
+        is_closed = _field(answer, "service") == "dynamo" and not _field(answer, "cluster")
+        if not (is_closed and self._login.has_credentials) and (
+            _field(answer, "cluster") != expected
+        ):
+            raise HTTPException(f"it is no longer in the cluster {expected}")
+
+    def _wait_for_room(self, answer: NodeAnswer, tries: _Tries) -> None:
+        """Wait after an answer 503. Raise `Failure` if it was the last try."""
+        tries.busy += 1
+        refused = self.failure(answer)
+        others = self.nodes.others({*tries.silent, self.nodes.current})
+        if refused.code == "not_ready" and others:
+            tries.silent.add(self.nodes.current)
+            self.nodes.turn_to(others[0], "is not ready")
+            return
+        after = answer.headers.get("Retry-After") or ""
+        seconds = float(after) if after.isdecimal() else 0.0
+        if tries.busy >= TRIES_MAX or not tries.wait(tries.busy, seconds):
+            raise refused
+
+    def _try_another(self, tries: _Tries, error: Exception) -> None:
+        """Turn to the next node. Raise `Failure` if none is left."""
+        tries.silent.add(self.nodes.current)
+        others = self.nodes.others(tries.silent)
+        if others:
+            self.nodes.turn_to(others[0])
+            return
+        tries.rounds += 1
+        if not self._was_answered or tries.rounds >= ROUNDS_MAX or not tries.wait(tries.rounds):
+            asked = ", ".join(short(url) for url in sorted(tries.silent))
+            start = "Start it" if len(tries.silent) == 1 else "Start one of them"
+            if isinstance(error, socket.gaierror) or type(error) is BadStatusLine:
+                start = "Check the address"
+            hint = " If this machine has no node yet, `dynamo init` makes one."
+            raise Failure(
+                f"No node answers at {asked} ({_why(error)}). {start}, or name another one with "
+                f"--node.{hint if self.nodes.has_never_answered else ''}",
+                ends_all=True,
+            ) from None
+        tries.silent.clear()
+
+
+def quoted(name: str) -> str:
+    """Return the name of a bucket or a file as one segment of a URL's path."""
+    try:
+        # A dot is escaped too, because a proxy may take `..` for the folder above.
+        return quote(name, safe="").replace(".", "%2E")
+    except UnicodeEncodeError:
+        raise Failure(f"The name {name!r} is not valid UTF-8.", 2) from None
+
+
+def read_all(response: HTTPResponse) -> NodeAnswer:
+    """Read the body of a response. Raise `HTTPException` if it breaks off."""
+    body = response.read(BODY_BYTES_MAX)
+    if response.length:
+        raise HTTPException("the answer is too long or was cut off")
+    answer = NodeAnswer(response.status, response.headers, body)
+    response.close()
+    return answer
+
+
+def _send(
+    connection: HTTPConnection,
+    method: str,
+    target: str,
+    headers: Mapping[str, str],
+    blocks: Blocks | None,
+) -> tuple[HTTPResponse, bool]:
+    """Send a request. Return the response, and whether the node took the whole request."""
+    connection.putrequest(method, target, skip_accept_encoding=True)
+    for name, value in headers.items():
+        connection.putheader(name, value)
+    chunked = blocks is not None and "Content-Length" not in headers
+    if chunked:
+        connection.putheader("Transfer-Encoding", "chunked")
+    connection.endheaders()
+    try:
+        for block in blocks() if blocks is not None else ():
+            if _has_answered(connection.sock):
+                return connection.getresponse(), False
+            connection.send(b"%x\r\n%b\r\n" % (len(block), block) if chunked else block)
+        if chunked:
+            connection.send(b"0\r\n\r\n")
+    except (BrokenPipeError, ConnectionResetError):
+        # A node that refuses a body may close the connection after its answer.
+        return connection.getresponse(), False
+    return connection.getresponse(), True
+
+
+def _has_answered(sock: socket.socket) -> bool:
+    """Return True if the node has sent something, although it does not have the whole body yet."""
+    if type(sock) is not socket.socket:
+        return False  # TLS sends messages of its own.
+    poll = select.poll()
+    poll.register(sock, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _field(answer: NodeAnswer, name: str) -> str:
+    """Return a field of a JSON object, or "" if the answer does not have it."""
+    try:
+        return str(json.loads(answer.body).get(name) or "")
+    except (ValueError, AttributeError):
+        return ""
+
+
+def _why(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "it took too long"
+    if isinstance(error, socket.gaierror):
+        return "this name has no IP address"
+    if isinstance(error, RemoteDisconnected | IncompleteRead | SSLError):
+        return "the connection was closed"
+    if isinstance(error, HTTPException) and type(error) is not HTTPException:
+        return "what listens there does not talk plain HTTP"
+    text = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return str(text)[:1].lower() + str(text)[1:]

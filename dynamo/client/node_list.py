@@ -1,0 +1,159 @@
+"""The nodes that the command can ask, and the choice between them."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import socket
+from typing import Any
+from urllib.parse import urlsplit
+
+import click
+
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.known_members import KnownCluster, KnownMembers
+from dynamo.text.text import has_variable, unquote
+
+DEFAULT_PORT = 8001
+
+
+def node_url(text: str) -> str:
+    """Return the URL of a node that the user names as a URL, as HOST:PORT or as HOST."""
+    if has_variable(text := unquote(text)):
+        raise Failure(
+            f"{text!r} has a variable that nothing has replaced. Write its value.", WRONG_USE
+        )
+    has_scheme = "://" in text
+    try:
+        parts = urlsplit(text if has_scheme else f"http://{text}")
+        host, port = parts.hostname, parts.port
+    except ValueError:
+        host = port = None
+    if (
+        not host
+        or not re.fullmatch(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+(%\w+)?", host)
+        or port == 0
+        or parts.scheme not in ("http", "https")
+        or parts.path not in ("", "/")
+    ):
+        raise Failure(
+            f"{text!r} is not the address of a node. Write it like http://n1.example.com:8001.",
+            WRONG_USE,
+        )
+    if port is None and not has_scheme:
+        port = DEFAULT_PORT
+    host = f"[{host}]" if ":" in host else host
+    return f"{parts.scheme}://{host}" + (f":{port}" if port else "")
+
+
+class NodeList:
+    """The nodes of one cluster. The threads of a copy share it."""
+
+    def __init__(self, start: str, known: KnownMembers | None, now: float = 0.0) -> None:
+        """`start` is the node that the user wants to be asked.
+
+        Without `known`, only this node is ever asked. `now` is the time since the epoch.
+        """
+        self._start = node_url(start)
+        self._known = known or KnownMembers(None)
+        self._day = int(now // 86400)
+        self._urls = [self._start]
+        self._remembered = ""
+        """The name of the cluster, if its members are only known from the file."""
+        self.current = self._start
+        """The URL of the node to ask now."""
+
+        seen = self._known.find(self._start)
+        self.wants_members = known is not None and (seen is None or seen.day != self._day)
+        """True if the members should be asked for, because they are not known or may have changed.
+        Otherwise nobody could be asked if this node went down."""
+
+        self.is_quiet = False
+        """True if the user does not care which node is asked."""
+
+    @property
+    def has_never_answered(self) -> bool:
+        """True if the user has used no node at this address of this machine before."""
+        is_here = is_loopback(urlsplit(self._start).hostname or "")
+        return is_here and self._known.find(self._start) is None
+
+    def learn(self, seen: Any) -> None:
+        """Remember the members from an answer of `GET /v1/cluster`."""
+        try:
+            members = sorted(seen["members"], key=lambda member: member["liveness"] != "alive")
+            own_address = {member["name"]: member["api"] for member in members}.get(
+                seen["node"], ""
+            )
+            self._take(str(seen["cluster"]), [member["api"] for member in members], own_address)
+        except (KeyError, TypeError, AttributeError):
+            return
+
+    def learn_addresses(self, seen: Any) -> None:
+        """Remember the nodes from an answer of `GET /v1/access`, which needs no admin token."""
+        try:
+            addresses = list(seen["nodes"])
+            self._take(str(seen["cluster"]), addresses, addresses[0])
+        except (KeyError, TypeError, IndexError):
+            return
+
+    def _take(self, name: str, addresses: list[str], own_address: str) -> None:
+        """Remember a cluster. `own_address` is what the node that was asked calls itself."""
+        scheme = urlsplit(self._start).scheme
+        urls = [f"{scheme}://{address}" for address in addresses]
+        cluster = KnownCluster(name, urls, self._day)
+        self._urls, self._remembered = list(dict.fromkeys((self._start, *urls))), ""
+        if self.current == self._start and not _leads_elsewhere(self._start, own_address):
+            self._known.remember(self._start, cluster)
+
+    def others(self, silent: set[str]) -> list[str]:
+        """Return the nodes to ask instead of the `silent` ones."""
+        if len(self._urls) == 1:
+            known = self._known.find(self._start)
+            if known is not None:
+                self._urls = list(dict.fromkeys((self._start, *known.members)))
+                self._remembered = known.name
+        return [url for url in self._urls if url not in silent]
+
+    def expected_cluster(self, url: str) -> str:
+        """Return the name of the cluster that the node `url` must belong to, or "" if any will do.
+
+        Another cluster may use a remembered address by now.
+        """
+        return "" if url == self._start else self._remembered
+
+    def turn_to(self, url: str, why: str = "does not answer") -> None:
+        """Ask the node `url` from now on, and tell the user why."""
+        before, self.current = self.current, url
+        if url != before and not self.is_quiet:
+            click.echo(f"{short(before)} {why}. Asking {short(url)} instead.", err=True)
+
+
+def short(url: str) -> str:
+    """Return the URL of a node as people write it."""
+    return url.removeprefix("http://")
+
+
+def _leads_elsewhere(start: str, own_address: str) -> bool:
+    """Return True if `start` is on this machine, and the node behind it, at `own_address`, is not.
+
+    This is so for a tunnel. Its cluster must not be used when the tunnel is closed, because the
+    user then expects the node on this machine.
+    """
+    host = urlsplit(start).hostname or ""
+    if not is_loopback(host):
+        return False
+    there = urlsplit(f"//{own_address}").hostname or ""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in there else socket.AF_INET) as probe:
+            probe.bind((there, 0))
+    except OSError:
+        return True
+    return False
+
+
+def is_loopback(host: str) -> bool:
+    """Return True if only this machine can reach the host."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

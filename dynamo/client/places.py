@@ -1,0 +1,137 @@
+"""Names of files in the store, as the user writes them: BUCKET/KEY."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import click
+
+from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
+from dynamo.client.words import printable
+
+PAGE = 1000
+
+
+class StoredPath(NamedTuple):
+    """A file, a folder or a whole bucket in the store."""
+
+    bucket: str
+    key: str
+    """The key of a file, the beginning of the keys in a folder, or "" for the whole bucket."""
+
+    def __str__(self) -> str:
+        return printable(f"{self.bucket}/{self.key}")
+
+    @property
+    def url(self) -> str:
+        """The path of the file in URLs."""
+        return f"/v1/buckets/{quoted(self.bucket)}/objects/{quoted(self.key)}"
+
+    @property
+    def is_folder(self) -> bool:
+        """Return True if this can only be a folder or a bucket."""
+        return not self.key or self.key.endswith("/")
+
+    def as_folder(self) -> StoredPath:
+        """Return the folder of this name."""
+        return self if self.is_folder else StoredPath(self.bucket, self.key + "/")
+
+
+def read_path(text: str) -> StoredPath:
+    """Return the place that the user names as BUCKET, BUCKET/ or BUCKET/KEY."""
+    bucket, _, key = text.partition("/")
+    if not bucket:
+        raise Failure(
+            f"{text!r} has no bucket. Write BUCKET/KEY, without a slash before it.", WRONG_USE
+        )
+    return StoredPath(bucket, key)
+
+
+def read_file_path(text: str) -> StoredPath:
+    """Return the file that the user names as BUCKET/KEY."""
+    place = read_path(text)
+    if not place.key:
+        raise Failure(
+            f"{text!r} names no file. Write BUCKET/KEY, such as photos/cat.jpg.", WRONG_USE
+        )
+    return place
+
+
+def pages(client: NodeClient, place: StoredPath, *, deep: bool) -> Iterator[NodeAnswer]:
+    """Yield the answers that list a folder. If `deep`, they have the files of all folders in it."""
+    query: dict[str, str | int] = {"prefix": place.key, "limit": PAGE}
+    if not deep:
+        query["delimiter"] = "/"
+    while True:
+        answer = client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}/objects", query)
+        yield answer
+        following = answer.json().get("next")
+        if not following:
+            return
+        query["start_after"] = following
+
+
+def files_in(client: NodeClient, place: StoredPath) -> Iterator[dict[str, Any]]:
+    """Yield the entry of each file in a folder and the folders in it."""
+    for answer in pages(client, place, deep=True):
+        yield from answer.json()["objects"]
+
+
+def find_file(client: NodeClient, place: StoredPath) -> NodeAnswer | None:
+    """Return the answer that lists one file, or None if there is no such file."""
+    # The shortest of all keys that begin with these characters comes first.
+    query: dict[str, str | int] = {"prefix": place.key, "limit": 1}
+    answer = client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}/objects", query)
+    found = answer.json()["objects"]
+    return answer if found and found[0]["key"] == place.key else None
+
+
+def is_file(client: NodeClient, place: StoredPath) -> bool:
+    """Return True if the store has this file."""
+    # An error to a HEAD would not say why, so this reads the first byte. An empty file has none.
+    answer = client.ask("GET", place.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
+    return answer.status != 404
+
+
+def has_files(client: NodeClient, folder: StoredPath) -> bool:
+    """Return True if there is at least one file in a folder."""
+    query: dict[str, str | int] = {"prefix": folder.key, "limit": 1}
+    answer = client.ask("GET", f"/v1/buckets/{quoted(folder.bucket)}/objects", query)
+    return bool(answer.json()["objects"])
+
+
+def not_there(place: StoredPath) -> Failure:
+    """Return the error for a file or folder that does not exist."""
+    return Failure(f"There is no {place}.", NOT_THERE)
+
+
+class StoredPathType(click.ParamType):  # type: ignore[type-arg]
+    """The type of arguments that name something in the store."""
+
+    name = "path"
+
+    def shell_complete(
+        self, ctx: click.Context, param: click.Parameter, incomplete: str
+    ) -> list[click.shell_completion.CompletionItem[str]]:
+        from dynamo.client.completion import complete_path
+
+        return complete_path(ctx, incomplete)
+
+
+class AnyPathType(click.ParamType):  # type: ignore[type-arg]
+    """The type of arguments that name something in the store or on this machine."""
+
+    name = "path"
+
+    def shell_complete(
+        self, ctx: click.Context, param: click.Parameter, incomplete: str
+    ) -> list[click.shell_completion.CompletionItem[str]]:
+        from dynamo.client.completion import complete_any_path
+
+        return complete_any_path(ctx, incomplete)
+
+
+STORED_PATH = StoredPathType()
+ANY_PATH = AnyPathType()

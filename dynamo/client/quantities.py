@@ -1,0 +1,64 @@
+"""The types of options that take a quantity. `dynamo.text.quantities` reads them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from dynamo.text import quantities
+
+SECONDS_MAX = 1000 * 366 * 86400
+
+
+class Quantity(click.ParamType):  # type: ignore[type-arg]
+    """A value that `read` finds in a text, or else one of some words."""
+
+    def __init__(self, name: str, read: Callable[[str], object], *words: str) -> None:
+        self.name, self._read, self._words = name, read, words
+
+    def or_word(self, *words: str) -> Quantity:
+        """Return the type that also takes these words."""
+        return Quantity(self.name, self._read, *words)
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
+        if not isinstance(value, str):
+            return value
+        if (word := value.strip().lower()) in self._words:
+            return word
+        try:
+            return self._read(value)
+        except ValueError as error:
+            others = "".join(f", or {word}" for word in self._words)
+            self.fail(f"{value!r} {error}{others}.", param, ctx)
+
+
+def _read_duration(text: str) -> int:
+    seconds = quantities.read_duration(text)
+    if seconds < 1:
+        raise ValueError("is less than a second; give a longer time")
+    if seconds > SECONDS_MAX:
+        raise ValueError("is more than a thousand years; give a shorter time")
+    return round(seconds)
+
+
+def _read_timeout(text: str) -> float:
+    return float(text) if text.lower() in ("inf", "infinity") else quantities.read_seconds(text)
+
+
+def _read_count(text: str) -> int:
+    with suppress(quantities.NoQuantity):
+        if (count := quantities.read_whole(text)) >= 1:
+            return count
+    raise ValueError("is no number of copies; write it like 3")
+
+
+SIZE = Quantity("size", quantities.read_size)
+RATE = Quantity("rate", quantities.read_rate)
+COUNT = Quantity("count", _read_count)
+DURATION = Quantity("time", _read_duration)
+"""Whole seconds. The text must have a unit."""
+
+SECONDS = Quantity("seconds", _read_timeout)

@@ -1,0 +1,102 @@
+"""The options that all verbs share, and what they stand for."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from functools import cached_property, wraps
+from typing import Any
+
+import click
+
+from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.known_members import KnownMembers, memory_file
+from dynamo.client.login import Login, present_login
+from dynamo.client.node_client import ANSWER_S, NodeAnswer, NodeClient, Timing
+from dynamo.client.node_list import NodeList, node_url
+
+DEFAULT_NODE = "127.0.0.1:8001"
+
+
+class Session:
+    """A run of the command."""
+
+    def __init__(self, timing: Timing | None = None) -> None:
+        self.node = os.environ.get("DYNAMO_NODE") or ""
+        """The node to ask first, as the user wrote it, or "" for the usual one."""
+
+        self.as_json = False
+        """True if the answers of the node are to be printed unchanged."""
+
+        self.timing = timing or Timing(time.monotonic, time.sleep, time.time)
+
+    @cached_property
+    def login(self) -> Login:
+        """The credentials of the user, and the URL of the node to ask first."""
+        login = present_login(node_url(self.node) if self.node else "")
+        return login._replace(node=login.node or node_url(DEFAULT_NODE))
+
+    @cached_property
+    def nodes(self) -> NodeList:
+        """The nodes that can be asked."""
+        return NodeList(self.login.node, KnownMembers(memory_file()), self.timing.wall())
+
+    def client(self, answer_s: float = ANSWER_S) -> NodeClient:
+        """Return a new client. All clients of a session turn to another node together.
+
+        `answer_s` is the longest time without any byte from a node that was asked.
+        """
+        return self._client(self.nodes, answer_s)
+
+    def client_of(self, address: str, answer_s: float = ANSWER_S) -> NodeClient:
+        """Return a client that only asks the node at this address, and soon gives up."""
+        scheme = self.login.node.partition("://")[0]
+        return self._client(NodeList(f"{scheme}://{address}", None), answer_s)
+
+    def _client(self, nodes: NodeList, answer_s: float) -> NodeClient:
+        return NodeClient(
+            nodes, self.timing, self.login, keep_errors=self.as_json, answer_s=answer_s
+        )
+
+    def print_answer(self, answer: NodeAnswer) -> None:
+        """Print the body of an answer as it came."""
+        if answer.body:
+            click.echo(answer.body)
+
+    def print_or_say(self, answer: NodeAnswer, text: str) -> None:
+        """Print the answer if the user wants JSON, else the sentence `text` on stderr."""
+        if self.as_json:
+            self.print_answer(answer)
+        elif text:
+            click.echo(text, err=True)
+
+
+def with_cluster(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the options --node and --json, and the session as its first argument."""
+
+    @click.option("--json", "as_json", is_flag=True, help="Print the node's answer unchanged.")
+    @click.option("--node", metavar="URL", help="The node to ask, such as n1.example.com:8001.")
+    @click.pass_context
+    @wraps(verb)
+    def run(ctx: click.Context, /, node: str | None, as_json: bool, **options: Any) -> Any:
+        session = ctx.ensure_object(Session)
+        session.node, session.as_json = node or session.node, as_json
+        return verb(session, **options)
+
+    return run
+
+
+def with_yes(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb the option --yes."""
+    return click.option("--yes", "-y", is_flag=True, help="Do not ask.")(verb)
+
+
+def confirm(question: str, yes: bool) -> None:
+    """Ask a question on the terminal. Raise an exception unless the answer, or `yes`, is yes."""
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise Failure(f"{question} Nobody can answer here. If you are sure, add --yes.", WRONG_USE)
+    click.confirm(question, abort=True, err=True)

@@ -1,0 +1,140 @@
+"""Tables and progress bars.
+
+The package rich draws them on a terminal. It takes 60 ms to import, so nothing else uses it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from dynamo.client.node_client import Timing
+from dynamo.client.words import printable
+
+BAR_AFTER_S = 1.0
+"""Work that takes less time gets no bar."""
+
+NAMES = 2
+"""Columns at the beginning of a table that have names."""
+
+STYLES = {"warn": "yellow", "bad": "red"}
+
+
+def print_text(text: str, *, start: str = "", colour: str | None = None) -> None:
+    """Print a paragraph after `start`. On a terminal, break its lines between words.
+
+    Further lines begin below the first one. `colour` is that of `start`.
+    """
+    indent = " " * len(start)
+    if sys.stdout.isatty():
+        width = shutil.get_terminal_size().columns
+        text = click.wrap_text(printable(text), width, indent, indent)[len(indent) :]
+    else:
+        text = printable(text)
+    click.echo(click.style(start, fg=colour) + text)
+
+
+def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: str = "") -> None:
+    """Print rows of cells under their headings. The columns named in `right` are right-aligned.
+
+    On a terminal, the table fits its width. Elsewhere no cell is shortened.
+    """
+    cells = [[printable(cell) for cell in row] for row in rows]
+    if sys.stdout.isatty():
+        _draw_table(head, cells, right.split())
+        return
+    widths = [max(map(len, column)) for column in zip(head, *cells, strict=True)]
+    for row in (head, *cells):
+        aligned = [
+            cell.rjust(width) if title in right.split() else cell.ljust(width)
+            for cell, width, title in zip(row, widths, head, strict=True)
+        ]
+        click.echo("  ".join(aligned).rstrip())
+
+
+def _draw_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Sequence[str]) -> None:
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
+    for number, title in enumerate(head):
+        table.add_column(
+            title,
+            justify="right" if title in right else "left",
+            # Names come first. They are shortened before anything else.
+            no_wrap=number >= NAMES,
+            overflow="ellipsis",
+            min_width=min(8, max(len(row[number]) for row in (head, *rows))),
+        )
+    for row in rows:
+        table.add_row(*map(Text, row))
+    Console(highlight=False).print(table)
+
+
+class Bar:
+    """A progress bar on stderr, which appears after a second. Without a terminal there is none."""
+
+    def __init__(self, timing: Timing, *, in_bytes: bool = False, hidden: bool = False) -> None:
+        self.total: int | None = None
+        """The value of `done` at the end, None while it is not known."""
+        self.done = 0
+        self._timing = timing
+        self._in_bytes = in_bytes
+        self._began = timing.now()
+        self._drawn: Any = None
+        self._text = ""
+        self.visible = sys.stderr.isatty() and os.environ.get("TERM") != "dumb" and not hidden
+
+    def __enter__(self) -> Bar:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._drawn is not None:
+            self._drawn.stop()
+
+    def show(self, text: str = "", done: int | None = None, total: int | None = None) -> None:
+        """Show what is going on. `done` of `total` is complete."""
+        self._text = text or self._text
+        self.done = self.done if done is None else done
+        self.total = self.total if total is None else total
+        if not self.visible:
+            return
+        if self._drawn is None:
+            if self._timing.now() - self._began < BAR_AFTER_S:
+                return
+            self._drawn = _start_bar(self._in_bytes)
+        self._drawn.update(
+            self._drawn.task_ids[0],
+            description=printable(self._text),
+            completed=self.done,
+            total=self.total,
+        )
+
+
+def _start_bar(in_bytes: bool) -> Any:
+    from rich import progress
+    from rich.console import Console
+
+    columns: list[Any] = [
+        progress.TextColumn("{task.description}", markup=False),
+        progress.BarColumn(bar_width=30),
+    ]
+    if in_bytes:
+        columns += [progress.DownloadColumn(), progress.TransferSpeedColumn()]
+    columns.append(progress.TimeRemainingColumn(compact=True))
+    drawn = progress.Progress(
+        *columns,
+        console=Console(stderr=True),
+        transient=True,
+        # What goes into a file or a pipe must not end up in the bar.
+        redirect_stdout=sys.stdout.isatty(),
+    )
+    drawn.add_task("")
+    drawn.start()
+    return drawn

@@ -1,0 +1,127 @@
+"""The certificates that a node shows to clients if it was not given one.
+
+All members derive the same certificate authority (CA) from the cluster's secret, and sign their own
+certificates with it. So a client that trusts this CA can talk to every node. The CA has another key
+than the one for members (`dynamo.kernel.wire.member_certificates`), because clients must not pass
+for members. It is an elliptic curve that browsers know.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from dynamo.kernel.wire.member_certificates import CertificateWithKey
+
+VALID_DAYS = 397
+"""Browsers refuse certificates that are valid for much longer than a year."""
+
+CURVE = ec.SECP256R1()
+CURVE_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+"""The number of points on the curve (FIPS 186-5, P-256)."""
+
+HOST_NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
+
+_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
+_NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
+
+
+def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
+    """Return the certificates of the CAs that belong to these secrets, in PEM."""
+    return b"".join(_authority(secret, cluster) for secret in secrets)
+
+
+def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> CertificateWithKey:
+    """Return a new certificate for a node that clients reach under these host names and addresses.
+
+    `now` is in seconds since the epoch.
+    """
+    authority_key = _authority_key(secret, cluster)
+    key = ec.generate_private_key(CURVE)
+    today = datetime.fromtimestamp(now, UTC)
+    names = [name for host in dict.fromkeys(hosts) for name in _general_names(host)]
+    issuer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
+    made = (
+        x509.CertificateBuilder()
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo node")]))
+        .issuer_name(_NAME)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        # The clock of a client may be behind.
+        .not_valid_before(today - timedelta(days=1))
+        .not_valid_after(today + timedelta(days=VALID_DAYS - 1))
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage(for_authority=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(issuer_id, critical=False)
+        .sign(authority_key, hashes.SHA256())
+    )
+    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return CertificateWithKey(made.public_bytes(Encoding.PEM), private)
+
+
+def _authority(secret: str, cluster: str) -> bytes:
+    key = _authority_key(secret, cluster)
+    made = (
+        x509.CertificateBuilder()
+        .subject_name(_NAME)
+        .issuer_name(_NAME)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(_BEGIN)
+        .not_valid_after(_END)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage(for_authority=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return made.public_bytes(Encoding.PEM)
+
+
+def _authority_key(secret: str, cluster: str) -> ec.EllipticCurvePrivateKey:
+    # The key is a number below the order of the curve. With 16 more bytes than needed, all keys are
+    # equally likely (FIPS 186-5, A.2.1).
+    derive = HKDF(hashes.SHA256(), 48, salt=cluster.encode(), info=b"dynamo client authority")
+    number = int.from_bytes(derive.derive(secret.encode()))
+    return ec.derive_private_key(number % (CURVE_ORDER - 1) + 1, CURVE)
+
+
+def _general_names(host: str) -> list[x509.GeneralName]:
+    """Return an address or a host name as it stands in a certificate.
+
+    The list is empty for names that no client can use. S3 clients may put the name of a bucket in
+    front of a host name.
+    """
+    try:
+        return [x509.IPAddress(ipaddress.ip_address(host))]
+    except ValueError:
+        pass
+    try:
+        name = host.removesuffix(".").encode("idna").decode()
+    except UnicodeError:
+        return []
+    return [x509.DNSName(name), x509.DNSName(f"*.{name}")] if HOST_NAME.fullmatch(name) else []
+
+
+def _usage(*, for_authority: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not for_authority,
+        key_cert_sign=for_authority,
+        crl_sign=for_authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )

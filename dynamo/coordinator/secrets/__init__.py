@@ -1,1 +1,0 @@
-"""Keys that are stored encrypted, and the files that they encrypt."""

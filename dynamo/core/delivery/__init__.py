@@ -1,1 +1,0 @@
-"""The rules by which the changes of a bucket are sent to targets outside the cluster."""

@@ -1,1 +1,0 @@
-"""Events for people and programs that watch a cluster."""

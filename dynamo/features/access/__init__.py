@@ -1,0 +1,1 @@
+"""Access control: who a client is, and which requests it may make."""

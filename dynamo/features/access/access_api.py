@@ -1,0 +1,75 @@
+"""The rights of a client, for pages that ask people to log in, and the nodes that it can ask."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Literal
+
+import attrs
+import msgspec
+
+from dynamo.features.access.keys_api import KeyJson
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+
+NODES_MAX = 16
+"""Addresses of nodes in an answer. A client needs only some, in case that its node goes down."""
+
+
+class _Access(msgspec.Struct):
+    """The client and the cluster. A client without a credential is told no names."""
+
+    access: Literal["keys", "open"]
+    """`keys` if clients need an access key."""
+
+    client: Literal["everybody", "nobody", "key", "admin", "metrics"]
+    """`everybody` if no client needs a key, `nobody` if this one has sent none."""
+
+    key: KeyJson | None
+    s3: str | None
+    """The address of this node for S3."""
+
+    cluster: str | None
+    nodes: list[str]
+    """The addresses of some nodes that are up, this node first."""
+
+
+@attrs.define(eq=False)
+class AccessApi:
+    """The route `/v1/access`."""
+
+    describe_key: Callable[[str], KeyJson]
+    """Returns a key and its rights, as in `GET /v1/keys`."""
+
+    s3: str | None
+    """The address for clients that speak S3, None if this node does not serve them."""
+
+    cluster: str
+    nodes: Callable[[], Iterable[str]]
+    """Returns the addresses for clients of the nodes that are up, this node first."""
+
+    app = ApiRoutes()
+
+    @app.route("/v1/access", methods=["GET"])
+    @describe("Keys", answers={200: _Access})
+    def get_access(self, request: Request) -> Answer:
+        """Check a credential, and get the addresses of other nodes.
+
+        Everybody may ask. A wrong or revoked credential is refused as everywhere else.
+        """
+        read_query(request, NO_PARAMETERS)
+        client = request.access
+        is_known = client.kind != "nobody"
+        content = _Access(
+            access="keys" if client.is_limited else "open",
+            client=client.kind,
+            key=self.describe_key(client.key_id) if client.kind == "key" else None,
+            s3=self.s3 if is_known else None,
+            cluster=self.cluster if is_known else None,
+            nodes=list(islice(self.nodes(), NODES_MAX)) if is_known else [],
+        )
+        return json_answer(content, headers=[(b"Cache-Control", b"no-store")])

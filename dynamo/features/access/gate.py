@@ -1,0 +1,422 @@
+"""Decides for each request whether its client may make it."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+import attrs
+
+from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
+from dynamo.features.access.condition_values import ConditionValues
+from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Client, Credentials
+from dynamo.features.access.key_limits import admit
+from dynamo.features.access.route_rights import FOR_BROWSERS, Need, need_of
+from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.bucket_rules import (
+    Access,
+    is_allowed,
+    is_guest_writer,
+    owner_of_upload,
+)
+from dynamo.features.access.rules.s3_actions import ACTIONS
+from dynamo.features.access.rules.signature_v4 import FrameSigner
+from dynamo.features.conditions.rules.conditions import Guard
+from dynamo.http.query import (
+    find_values,
+)
+from dynamo.http.request import Request
+from dynamo.http.request_body import StreamingBody
+from dynamo.http.site import AccessCheck
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.names import (
+    decode_bucket,
+    decode_key,
+)
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.rest.client_rights import RequestAccess, StoredRights, stored_rights
+
+AN_ACCESS_KEY = "an access key"
+
+LOOK_AGAIN_S = 0.2
+"""Seconds after which a slow upload looks again if its key has the file of somebody else."""
+
+_WORDS: dict[str, str] = {
+    "see": "see this bucket",
+    "read": "read this file",
+    "list": "list this bucket",
+    "write": "change this file",
+    "configure": "change this bucket",
+}
+
+_S3_NAMES: dict[str, str] = {
+    "see": "HeadBucket",
+    "read": "GetObject",
+    "list": "ListBucket",
+    "write": "PutObject",
+    "configure": "PutBucketPolicy",
+}
+"""The name by which a bucket policy knows each action. So a policy holds on all ports."""
+
+
+@attrs.define(eq=False)
+class Gate:
+    """The access control of a node's ports for clients, for `access: keys`."""
+
+    credentials: Credentials
+    buckets: BucketTable
+    view: ClusterView
+    key_share: float
+    """The part of the connections and of the memory that the clients of one key may use."""
+
+    find_file: Callable[[str, str], Awaitable[Sequence[Version]]]
+    """Returns the present versions of a file, given its bucket and its key."""
+
+    @property
+    def table(self) -> AccessTable:
+        """The keys and rights that this node knows."""
+        return self.buckets.access
+
+    def check(
+        self, request: Request, route: str, arguments: Mapping[str, str]
+    ) -> Awaitable[None] | None:
+        """Raise `AccessDenied` if the client may not use this route in this way.
+
+        `arguments` are the variables of the route, still percent-encoded. If the result is not
+        None, the check is complete when it has been awaited.
+        """
+        need = need_of(request.method, route)
+        if need == "nothing":
+            return None
+        if need == "greeting":
+            request.access = LimitedAccess(self, self._known_client(request), request)
+            return None
+        if self.view.was_away():
+            return self._check_later(request, need, route, arguments)
+        rest = self._check_now(request, need, route, arguments)
+        if rest is None and "bucket" in arguments:
+            bucket = decode_bucket(arguments["bucket"])
+            if not self.buckets.get(bucket).is_there:
+                return self._check_again(bucket, request, need, route, arguments)
+        return rest
+
+    def _known_client(self, request: Request) -> Client:
+        """Return the client of a request, and `NOBODY` also if its credential is wrong."""
+        try:
+            return self.credentials.identify(request)
+        except DynamoError:
+            return NOBODY
+
+    async def identify(self, request: Request, host_bucket: str, s3_action: str) -> None:
+        """Set the rights of a client of the S3 port.
+
+        `host_bucket` is the bucket that the Host header names, and `s3_action` is what the request
+        is about. Raise `AccessDenied` if the client's credential is wrong.
+        """
+        if self.view.was_away():
+            await self.view.catch_up()
+        admitted = NOBODY
+        try:
+            client = self.credentials.identify(request, host_bucket)
+            self._admit(client, request)
+            admitted = client
+        finally:
+            request.access = LimitedAccess(self, admitted, request, s3_action)
+
+    def _admit(self, client: Client, request: Request) -> None:
+        """Raise `Overloaded` if the clients of one key use too much of what all share."""
+        if client.key_id is not None:
+            admit(request, client.key_id, self.key_share)
+
+    async def _check_later(
+        self, request: Request, need: Need, route: str, arguments: Mapping[str, str]
+    ) -> None:
+        await self.view.catch_up()
+        if (rest := self._check_now(request, need, route, arguments)) is not None:
+            await rest
+        elif "bucket" in arguments:
+            bucket = decode_bucket(arguments["bucket"])
+            await self._check_again(bucket, request, need, route, arguments)
+
+    async def _check_again(
+        self, bucket: str, request: Request, need: Need, route: str, arguments: Mapping[str, str]
+    ) -> None:
+        """Check a request again if other nodes know its bucket, and this one may have missed it."""
+        with suppress(NoSuchBucket):
+            await self.credentials.keys.buckets.find(bucket)
+            if (rest := self._check_now(request, need, route, arguments)) is not None:
+                await rest
+
+    def _check_now(
+        self, request: Request, need: Need, route: str, arguments: Mapping[str, str]
+    ) -> Awaitable[None] | None:
+        """Check a request by what this node knows. The result is as that of `check`."""
+        request.access = LimitedAccess(self, NOBODY, request)
+        try:
+            client = self.credentials.identify(request)
+            self._admit(client, request)
+            request.access = LimitedAccess(self, client, request)
+            return self._check(client, need, request, arguments)
+        except AccessDenied as denied:
+            # Only after status 401 does a browser ask its user for another name and password.
+            is_unknown = denied.code != "access_denied"
+            denied.asks_for_password = is_unknown and route.startswith(FOR_BROWSERS)
+            raise
+
+    def _check(
+        self, client: Client, need: Need, request: Request, arguments: Mapping[str, str]
+    ) -> Awaitable[None] | None:
+        access = request.access
+        if need == "read" and not arguments["key"]:
+            need = "list"  # `/v1/buckets/{bucket}/objects/` lists files too.
+        if need in _S3_NAMES or need in ACTIONS:
+            bucket = decode_bucket(arguments["bucket"])
+            is_file = "key" in arguments and need != "list"
+            key = decode_key(arguments["key"]) if is_file else _prefix(request)
+            if need in ("write", "DeleteObject") and access.is_guest_writer(bucket, key):
+                return _require_of_guest(access, need, bucket, key)
+            access.require(need, bucket, key)
+        elif need == "own bucket":
+            access.require("configure", decode_bucket(arguments["bucket"]))
+        elif need == "see bucket":
+            known = self.buckets.get(decode_bucket(arguments["bucket"]))
+            _require(not known.is_there or access.sees(known), client, "see this bucket")
+        elif need == "make bucket":
+            access.require_making(decode_bucket(arguments["bucket"]))
+        elif need == "metrics":
+            credential = "the admin token or the metrics token"
+            _require(client in (ADMIN, METRICS), client, "read the metrics", credential)
+        elif need == "any key":
+            _require(client.kind in ("key", "admin"), client, "do this")
+        elif need not in ("form", "identity"):
+            _require(client is ADMIN, client, "do this", "the admin token")
+        return None
+
+
+async def _require_of_guest(access: RequestAccess, action: str, bucket: str, key: str) -> None:
+    await access.look_at_file(bucket, key)
+    access.require(action, bucket, key)
+
+
+async def find_file(coordinator: Coordinator, bucket: str, key: str) -> Sequence[Version]:
+    """Return the present versions of a file, for `Gate.find_file`."""
+    found = await coordinator.get(bucket, key, options=RequestOptions(quorum="strict"))
+    return found.record.siblings()
+
+
+def without_operators(check: AccessCheck | None) -> AccessCheck:
+    """Return an access check that refuses operators, who have a port of their own.
+
+    `check` is for all other clients, None if they may do everything.
+    """
+
+    def check_route(
+        request: Request, route: str, arguments: Mapping[str, str]
+    ) -> Awaitable[None] | None:
+        if need_of(request.method, route) in ("admin", "metrics"):
+            raise AccessDenied("admin_port", "Operators use another port of this node.")
+        return None if check is None else check(request, route, arguments)
+
+    return check_route
+
+
+class LimitedAccess(RequestAccess):
+    """The rights of a request's client."""
+
+    is_limited = True
+
+    _free_keys: frozenset[tuple[str, str]] = frozenset()
+    """The buckets and keys under which `look_at_file` has found no file of somebody else."""
+
+    def __init__(self, gate: Gate, client: Client, request: Request, s3_action: str = "") -> None:
+        """`s3_action` is the action that a request to the S3 port is about."""
+        self._gate, self._client = gate, client
+        # A circle with the request would keep its body until the next garbage collection.
+        self._owner = weakref.ref(request)
+        self._s3_action, self.kind = s3_action, client.kind
+        self.key_id = client.key_id or ""
+        self.is_provisional = request.body.is_arriving
+        self._granted: list[tuple[str, str, str, StoredRights | None, float]] = []
+        """The rights that `confirm` asks for again, each with the time at which it was allowed."""
+
+    @property
+    def _request(self) -> Request:
+        request = self._owner()
+        assert request is not None, "rights are asked for while their request exists"
+        return request
+
+    def require(
+        self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
+    ) -> None:
+        now = self._gate.credentials.wall_clock()
+        self._require(action, bucket, key, stored, now)
+        if self._request.body.is_arriving or not self._gate.buckets.get(bucket).is_there:
+            self.is_provisional = True
+            self._granted.append((action, bucket, key, stored, now))
+
+    def confirm(self) -> None:
+        self._gate.credentials.require_kept(self._client, self._request)
+        for granted in self._granted:
+            self._require(*granted)
+
+    def _require(
+        self, action: str, bucket: str, key: str, stored: StoredRights | None, now: float
+    ) -> None:
+        asked = ACTIONS[self._name(action)]
+        if asked.need == "configure" and self._client is ADMIN:
+            return
+        allowed = self._is_allowed(action, bucket, key, stored, now)
+        if not allowed and asked.replaces and self.is_guest_writer(bucket, key):
+            guard = Guard(partial(_is_own, self._client.key_id), partial(_taken, self.key_id))
+            if (bucket, key) not in self._free_keys:
+                raise guard.error()
+            allowed = self._is_allowed(action, bucket, key, stored, now, is_key_free=True)
+            self.guards = {**self.guards, (bucket, key): guard}
+        _require(allowed, self._client, _WORDS[asked.need])
+
+    def is_guest_writer(self, bucket: str, key: str) -> bool:
+        known = self._gate.buckets.get(bucket)
+        return is_guest_writer(self._gate.table, known, self._client.key_id, key)
+
+    async def look_at_file(self, bucket: str, key: str) -> None:
+        if not self.is_guest_writer(bucket, key):
+            return
+        clock, body = self._gate.credentials.wall_clock, self._request.body
+        due = clock() + LOOK_AGAIN_S
+
+        async def look_again() -> None:
+            if clock() >= due:
+                await self.look_at_file(bucket, key)
+                self.confirm()
+
+        if isinstance(body, StreamingBody):
+            body.after_wait = look_again
+        versions = await self._gate.find_file(bucket, key)
+        if all(_is_own(self._client.key_id, version) for version in versions):
+            self._free_keys |= {(bucket, key)}
+        else:
+            self._free_keys -= {(bucket, key)}
+
+    def is_allowed(
+        self, action: str, bucket: str, key: str = "", stored: StoredRights | None = None
+    ) -> bool:
+        return self._is_allowed(action, bucket, key, stored, self._gate.credentials.wall_clock())
+
+    def _is_allowed(
+        self,
+        action: str,
+        bucket: str,
+        key: str,
+        stored: StoredRights | None,
+        now: float,
+        is_key_free: bool = False,
+    ) -> bool:
+        """Return True if the client may do this. `now` is the time for the conditions of a policy,
+        in seconds since the epoch."""
+        known = self._gate.buckets.get(bucket)
+        if not known.is_there:
+            # Any key may learn that a bucket does not exist. On the S3 port, everybody may.
+            return bool(self._s3_action) or self._client.kind == "key"
+        tags, name = {} if stored is None else stored.tags, self._name(action)
+        # To learn that a file is missing is like a listing with its name as the prefix.
+        prefix = key if action in ("ListBucket", "ListBucketVersions") else None
+        return is_allowed(
+            self._gate.table,
+            Access(
+                bucket=known,
+                key_id=self._client.key_id,
+                action=name,
+                key=key,
+                values=ConditionValues(
+                    self._request, self._client, now, tags, known.properties.owner, prefix
+                ),
+                stored=None if stored is None else stored.acl,
+                is_own_upload=stored is not None and stored.is_own_upload,
+                is_key_free=is_key_free,
+            ),
+        )
+
+    def _name(self, action: str) -> str:
+        """Return the name that bucket policies have for an action."""
+        if not action:
+            return self._s3_action
+        if action in ACTIONS:
+            return action
+        if self._s3_action and ACTIONS[self._s3_action].need == action:
+            return self._s3_action
+        return _S3_NAMES[action]
+
+    def require_making(self, bucket: str) -> None:
+        if self._client is ADMIN:
+            return
+        if self._gate.buckets.get(bucket).is_there:
+            if self._s3_action and self.key_id:
+                return  # The client learns that the bucket exists.
+            self.require("configure", bucket)
+            return
+        key = None if not self.key_id else self._gate.table.keys.get(self.key_id)
+        _require(key is not None and key.create_buckets, self._client, "make buckets")
+
+    def owner_of_upload(self, bucket: str, key: str) -> str | None:
+        known = self._gate.buckets.get(bucket)
+        return owner_of_upload(self._gate.table, known, self._client.key_id, key)
+
+    def signed_by(
+        self, key_id: str, make_signature: Callable[[str], bytes], given: bytes
+    ) -> LimitedAccess:
+        client = self._gate.credentials.check(key_id, make_signature, given)
+        return LimitedAccess(self._gate, client, self._request, self._s3_action)
+
+    def frame_signer(self) -> FrameSigner | None:
+        return self._gate.credentials.frame_signer(self._client)
+
+    def sees(self, bucket: Bucket) -> bool:
+        return bucket.properties.public == "list" or self.has_right_in(bucket)
+
+    def can_store(self) -> bool:
+        table, buckets = self._gate.table, self._gate.buckets.by_id.values()
+        return bool(self.key_id) and any(table.can_write(self.key_id, each) for each in buckets)
+
+    def has_right_in(self, bucket: Bucket) -> bool:
+        if self._client is ADMIN:
+            return True
+        return bool(self.key_id) and self._gate.table.has_any_right(self.key_id, bucket)
+
+
+def _is_own(key_id: str | None, version: Version) -> bool:
+    """Return True if a version belongs to this access key."""
+    rights = stored_rights(version)
+    acl = None if rights is None else rights.acl
+    return acl is not None and acl.owner == key_id
+
+
+def _taken(key_id: str) -> AccessDenied:
+    """Return the error for a guest who would replace or delete the file of somebody else."""
+    return AccessDenied(
+        "access_denied" if key_id else "no_credentials",
+        "This file belongs to somebody else. The bucket's ACL only allows to store new files, and "
+        "to change one's own. Choose another name.",
+    )
+
+
+def _require(allowed: bool, client: Client, what: str, credential: str = AN_ACCESS_KEY) -> None:
+    """Raise `AccessDenied` if a client may not do something. `credential` would allow it."""
+    if allowed:
+        return
+    if client is NOBODY:
+        raise AccessDenied("no_credentials", f"Without {credential} nobody may {what}.")
+    name = f"The access key {client.key_id!r}" if client.key_id else f"The {client.kind} token"
+    more = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
+    raise AccessDenied("access_denied", f"{name} may not {what}.{more}")
+
+
+def _prefix(request: Request) -> str:
+    """Return the prefix that a listing asks for, "" if it asks for everything."""
+    found = find_values(request.head.query, b"prefix")
+    return found[0].decode("utf-8", "replace") if len(found) == 1 else ""

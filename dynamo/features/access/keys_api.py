@@ -1,0 +1,323 @@
+"""The API for access keys, their rights, and links that need no key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Annotated
+from urllib.parse import urlencode
+
+import msgspec
+
+from dynamo.errors import AccessDenied, BadRequest, NoSuchKey, Replaced, SettingsFull
+from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.rules.entries import RIGHTS, Right, RightName
+from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, Returned, about, describe
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.names import (
+    check_bucket,
+    check_key,
+    decode_bucket,
+    decode_path,
+    encode_key,
+    encode_segment,
+)
+from dynamo.rest.json_body import read_json
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
+from dynamo.rest.write_headers import refuse_unheeded
+from dynamo.text.moments import read_deadline
+from dynamo.text.values import SECONDS
+
+PREFIX_BYTES_MAX = 400
+"""A right is stored under a name that contains its prefix. A row's key has at most 511 bytes."""
+
+_LINK_SECONDS = msgspec.Meta(
+    ge=1, le=LINK_S_MAX, description=f"1 to {LINK_S_MAX}, because a link works at most 7 days"
+)
+
+
+_KEY_ID: Named = {"key_id": about(str, "The id of an access key.")}
+_CHOICE_OF_RIGHTS: Named = {
+    "right": about(RightName, "Take away only this right."),
+    "prefix": about(str, "Take away only the rights for this prefix."),
+}
+
+
+class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
+    name: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    """A name for people."""
+
+    expires: str | None = None
+    """The time from which the key is refused: as in RFC 3339, or counted from now, as `90d`."""
+
+    create_buckets: bool = False
+    """True if the key may create buckets, which it then owns."""
+
+    email: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    """An address by which ACLs of S3 can name the key."""
+
+
+class _NewRight(msgspec.Struct, forbid_unknown_fields=True):
+    right: RightName
+    prefix: str | None = None
+    """Only for the files whose names begin with this."""
+
+
+class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
+    bucket: str
+    key: str
+    version: str | None = None
+    """The id of a sibling. None for the file as it is when the link is used."""
+
+    method: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["GET", "PUT"]})] = "GET"
+    seconds: Annotated[int, _LINK_SECONDS, SECONDS] = 3600
+
+
+class _RightOfKey(msgspec.Struct):
+    bucket: str
+    right: RightName
+    prefix: str | None
+
+
+class KeyJson(msgspec.Struct):
+    """An access key with its rights."""
+
+    id: str
+    name: str
+    expires: Moment | None
+    create_buckets: bool
+    email: str | None
+    rights: list[_RightOfKey]
+
+
+class _MadeKey(KeyJson):
+    """A new access key."""
+
+    secret: str
+    """No other answer has it."""
+
+
+class _Keys(msgspec.Struct):
+    """All access keys, by name."""
+
+    keys: list[KeyJson]
+
+
+class _RevokedKey(msgspec.Struct):
+    """The key is revoked for good."""
+
+    id: str
+    known_to: tuple[str, ...]
+    """The members that refuse the key now."""
+
+    unknown_to: tuple[str, ...]
+    """Members that are away. They learn of it before they serve a client with a key again."""
+
+
+class _RightInBucket(msgspec.Struct):
+    """The right of an access key in a bucket."""
+
+    key: str
+    right: RightName
+    prefix: str | None
+
+
+class _Rights(msgspec.Struct):
+    """The access keys that may use a bucket."""
+
+    owner: str | None
+    rights: list[_RightInBucket]
+
+
+class _Link(msgspec.Struct):
+    """A URL with which anybody can read or write one file."""
+
+    url: str
+    method: str
+    until: Moment | None
+    """None if the node asks for no keys, so that the link has no end."""
+
+
+class KeysApi:
+    """The routes for keys, rights and links. `wall_clock()` returns seconds since the epoch."""
+
+    app = ApiRoutes()
+
+    def __init__(
+        self, keys: AccessKeys, coordinator: Coordinator, wall_clock: Callable[[], float]
+    ) -> None:
+        self._keys, self._coordinator, self._wall_clock = keys, coordinator, wall_clock
+
+    @app.route("/v1/keys", methods=["POST"])
+    @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(SettingsFull,))
+    async def create_key(self, request: Request) -> Answer:
+        """Create an access key."""
+        wanted = await read_json(request, _NewKey)
+        expires = (
+            None if wanted.expires is None else _read_end_ms(wanted.expires, self._wall_clock())
+        )
+        made = await self._keys.make(
+            wanted.name, expires, create_buckets=wanted.create_buckets, email=wanted.email
+        )
+        request.audit_note = AuditNote(target=made.id, is_change=True)
+        content = _MadeKey(**msgspec.structs.asdict(self.describe(made.id)), secret=made.secret)
+        return json_answer(content, 201, [(b"Cache-Control", b"no-store")])
+
+    @app.route("/v1/keys", methods=["GET"])
+    @describe("Keys", answers={200: _Keys})
+    def list_keys(self, request: Request) -> Answer:
+        """List the access keys, without their secrets."""
+        read_query(request, NO_PARAMETERS)
+        keys = self._keys.table.keys
+        ordered = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
+        return json_answer(_Keys([self.describe(key_id) for key_id in ordered]))
+
+    @app.route("/v1/keys/<key_id>", methods=["DELETE"])
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        headers=RETRY,
+        answers={200: _RevokedKey},
+        errors=(NoSuchKey, Replaced),
+    )
+    async def revoke_key(self, request: Request, key_id: str) -> Answer:
+        """Revoke an access key."""
+        read_query(request, NO_PARAMETERS)
+        refuse_unheeded(request.head.fields)
+        name = decode_path(key_id.encode())
+        revoked = await self._keys.revoke(
+            name, attempt=read_attempt(request), left=request.has_client_left
+        )
+        return json_answer(_RevokedKey(name, revoked.known_to, revoked.unknown_to))
+
+    @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
+    @describe("Keys", answers={200: _Rights})
+    async def list_rights(self, request: Request, bucket: str) -> Answer:
+        """List the rights in a bucket."""
+        read_query(request, NO_PARAMETERS)
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
+        rights = [
+            _RightInBucket(right.key_id, right.right, right.prefix or None)
+            for right in self._keys.table.rights(found.bucket_id)
+        ]
+        return json_answer(_Rights(self._keys.table.owner_of(found) or None, rights))
+
+    @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        headers=RETRY,
+        body=_NewRight,
+        answers={200: _RightInBucket},
+        errors=(NoSuchKey, Replaced, SettingsFull),
+    )
+    async def give_right(self, request: Request, bucket: str, key_id: str) -> Answer:
+        """Give an access key a right in a bucket."""
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
+        wanted = await read_json(request, _NewRight)
+        prefix = wanted.prefix or ""
+        if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
+            raise _bad(f"A prefix has at most {PREFIX_BYTES_MAX} bytes and no NUL character.")
+        if wanted.right == "owner" and prefix:
+            raise _bad("An owner owns the whole bucket, so this right takes no prefix.")
+        holder = decode_path(key_id.encode())
+        target = f"{wanted.right} in {found.name}/{prefix} for {holder}"
+        request.audit_note = AuditNote(target=target, is_change=True)
+        await self._keys.allow(
+            Right(found.bucket_id, holder, wanted.right, prefix),
+            attempt=read_attempt(request),
+            left=request.has_client_left,
+        )
+        return json_answer(_RightInBucket(holder, wanted.right, prefix or None))
+
+    @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
+    @describe(
+        "Keys",
+        path=_KEY_ID,
+        query=_CHOICE_OF_RIGHTS,
+        headers=RETRY,
+        answers={204: Returned(None, "The key does not have these rights any more.")},
+        errors=(NoSuchKey, Replaced),
+    )
+    async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
+        """Take away the rights of an access key in a bucket."""
+        given = read_query(request, _CHOICE_OF_RIGHTS)
+        refuse_unheeded(request.head.fields)
+        if given.get("right", "read") not in RIGHTS:
+            raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
+        found = await self._coordinator.find_bucket(decode_bucket(bucket))
+        for right in self._keys.table.rights(found.bucket_id, decode_path(key_id.encode())):
+            wanted = given.get("right", right.right), given.get("prefix", right.prefix)
+            if wanted == (right.right, right.prefix):
+                await self._keys.disallow(
+                    right, attempt=read_attempt(request), left=request.has_client_left
+                )
+        return Answer(204, [])
+
+    @app.route("/v1/links", methods=["POST"])
+    @describe("Keys", body=_NewLink, answers={200: _Link})
+    async def create_link(self, request: Request) -> Answer:
+        """Make a link to one file, signed with the client's access key."""
+        wanted = await read_json(request, _NewLink)
+        bucket, key = check_bucket(wanted.bucket), check_key(wanted.key)
+        if wanted.method not in ("GET", "PUT"):
+            raise _bad("method must be GET or PUT.")
+        host = request.head.fields.get(b"host", b"")
+        path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}".encode()
+        if wanted.version is not None and wanted.method != "GET":
+            raise _bad("version is only for the method GET.")
+        query = [] if wanted.version is None else [(b"version", wanted.version.encode())]
+        url = (b"https://" if request.isSecure() else b"http://") + host + path
+        if request.access.is_limited:
+            if wanted.method == "PUT":
+                await request.access.look_at_file(bucket, key)
+            request.access.require("read" if wanted.method == "GET" else "write", bucket, key)
+            key_id, now = request.access.key_id, self._wall_clock()
+            if not key_id:
+                raise AccessDenied("access_denied", "Only an access key can sign a link.")
+            secret = self._keys.secret_of(key_id, now)
+            method = wanted.method.encode()
+            seconds = wanted.seconds
+            url += b"?" + make_link(method, path, host, key_id, secret, now, seconds, query)
+            until: str | None = timestamp(int((now + wanted.seconds) * 1000))
+        else:
+            until = None  # Everybody may do everything, so the link needs no signature.
+            url += b"?" + urlencode(query).encode() if query else b""
+        return json_answer(_Link(url.decode("latin-1"), wanted.method, until))
+
+    def describe(self, key_id: str) -> KeyJson:
+        """Return a key and its rights, as they are told to clients."""
+        key, buckets = self._keys.table.keys[key_id], self._keys.buckets.buckets.by_id
+        rights = [
+            _RightOfKey(bucket.name, "owner", None)
+            for bucket in buckets.values()
+            if self._keys.table.owner_of(bucket) == key_id
+        ]
+        rights += [
+            _RightOfKey(buckets[r.bucket_id].name, r.right, r.prefix or None)
+            for r in self._keys.table.rights(key_id=key_id)
+            if r.bucket_id in buckets
+        ]
+        return KeyJson(
+            id=key_id,
+            name=key.name,
+            expires=None if key.expires_ms is None else timestamp(key.expires_ms),
+            create_buckets=key.create_buckets,
+            email=key.email or None,
+            rights=rights,
+        )
+
+
+def _read_end_ms(text: str, now: float) -> int:
+    try:
+        return read_deadline(text, now, is_local=False)
+    except ValueError as error:
+        raise _bad(f"expires: {text[:60]!r} {error}.") from None
+
+
+def _bad(detail: str) -> BadRequest:
+    return BadRequest("bad_parameter", detail)

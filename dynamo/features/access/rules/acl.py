@@ -1,0 +1,116 @@
+"""Access control lists (ACLs) of buckets and objects, as S3 has them.
+
+An ACL says who owns the bucket or the object, and grants permissions to other users or groups. It
+never takes a right away. The source is "Access control list (ACL) overview" in the AWS
+documentation.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from dynamo.features.access.rules.s3_actions import Permission
+
+EVERYBODY = "AllUsers"
+"""The group of all clients, also those without an access key."""
+
+ALL_KEYS = "AuthenticatedUsers"
+"""The group of all clients that have an access key."""
+
+LOG_DELIVERY = "LogDelivery"
+"""The group that delivers access logs on AWS. Nobody here belongs to it."""
+
+GROUPS = frozenset((EVERYBODY, ALL_KEYS, LOG_DELIVERY))
+PUBLIC_GROUPS = frozenset((EVERYBODY, ALL_KEYS))
+
+GRANTS_MAX = 100
+
+
+class Grant(msgspec.Struct, frozen=True, array_like=True):
+    """A permission that somebody has."""
+
+    grantee: str
+    """Id of an access key, or one of `GROUPS`."""
+
+    permission: Permission
+
+
+class Acl(msgspec.Struct, frozen=True, array_like=True):
+    """The ACL of a bucket or an object."""
+
+    owner: str
+    """Id of the access key that owns the bucket or the object, "" for one without an owner."""
+
+    grants: tuple[Grant, ...]
+
+    def allows(self, key_id: str | None, permission: Permission, *, ignores_groups: bool) -> bool:
+        """Return True if the ACL grants a permission to a client.
+
+        With `ignores_groups`, only grants to single keys count.
+        """
+        names = {key_id} if key_id else set()
+        if not ignores_groups:
+            names |= PUBLIC_GROUPS if key_id else {EVERYBODY}
+        return any(
+            grant.grantee in names and grant.permission in (permission, "FULL_CONTROL")
+            for grant in self.grants
+        )
+
+    @property
+    def is_public(self) -> bool:
+        """Return True if the ACL grants something to a group that anybody can belong to."""
+        return any(grant.grantee in PUBLIC_GROUPS for grant in self.grants)
+
+    @property
+    def is_private(self) -> bool:
+        """Return True if only the owner has permissions, and has all of them."""
+        return self.grants == (Grant(self.owner, "FULL_CONTROL"),)
+
+
+_CANNED: dict[str, tuple[Grant, ...]] = {
+    "private": (),
+    "public-read": (Grant(EVERYBODY, "READ"),),
+    "public-read-write": (Grant(EVERYBODY, "READ"), Grant(EVERYBODY, "WRITE")),
+    "authenticated-read": (Grant(ALL_KEYS, "READ"),),
+    "log-delivery-write": (Grant(LOG_DELIVERY, "WRITE"), Grant(LOG_DELIVERY, "READ_ACP")),
+}
+_FOR_BUCKET_OWNER: dict[str, Permission] = {
+    "bucket-owner-read": "READ",
+    "bucket-owner-full-control": "FULL_CONTROL",
+}
+
+
+def private_acl(owner: str) -> Acl:
+    """Return the ACL of a bucket or an object for which nobody asked for another one."""
+    return Acl(owner, (Grant(owner, "FULL_CONTROL"),))
+
+
+def canned_acl(name: str, owner: str, bucket_owner: str) -> Acl | None:
+    """Return an ACL that S3 has a name for, or None if there is no such name."""
+    own = private_acl(owner).grants
+    if name in _FOR_BUCKET_OWNER:
+        more = (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),) if bucket_owner != owner else ()
+        return Acl(owner, own + more)
+    return Acl(owner, own + _CANNED[name]) if name in _CANNED else None
+
+
+def encode_acl(acl: Acl) -> str:
+    """Return the text in which an ACL is stored."""
+    return msgspec.json.encode(acl).decode()
+
+
+_decoder = msgspec.json.Decoder(Acl)
+
+
+def decode_acl(text: str) -> Acl:
+    """Return a stored ACL. If it cannot be read, it belongs to nobody and grants nothing."""
+    try:
+        return _decoder.decode(text)
+    except msgspec.MsgspecError:
+        return Acl("?", ())
+
+
+Ownership = Literal["BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"]
+"""Says if ACLs count, and who owns an object that another user uploads."""

@@ -1,0 +1,313 @@
+"""Bucket policies: JSON documents that allow or deny actions on a bucket and its objects.
+
+A policy has statements. Each says to whom it applies, to which actions, to which resources, and
+under which conditions (`dynamo.features.access.rules.policy_conditions`):
+
+    {"Statement": [{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
+                    "Resource": "arn:aws:s3:::album/public/*"}]}
+
+A statement that denies wins over all that allow. `parse_policy` refuses every element that this
+module does not evaluate, so nothing in a stored policy is ignored. The source is "Policies and
+permissions in Amazon S3" and "IAM JSON policy elements reference" in the AWS documentation. No
+maintained library evaluates such policies outside AWS.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Literal
+
+import attrs
+
+from dynamo.features.access.rules.patterns import (
+    Values,
+    has_variables,
+    matches_filled,
+    matches_pattern,
+)
+from dynamo.features.access.rules.policy_conditions import (
+    Condition,
+    PolicyError,
+    parse_conditions,
+    read_text,
+    read_texts,
+)
+from dynamo.features.access.rules.s3_actions import ACTIONS, NOT_OFFERED
+from dynamo.text.text import parse_json
+
+POLICY_BYTES_MAX = 20 * 1024
+
+VARIABLES_MAX = 10
+"""Texts of a policy that may have variables. Each costs up to some milliseconds in a request."""
+
+STARS_MAX = 2000
+"""Characters `*` that a policy may have. The first use of a pattern takes time for each of them.
+This is enough for two in each resource of the longest policy."""
+
+EVERYBODY = "*"
+"""Stands for all clients, also those without an access key."""
+
+_NOBODY = ""
+"""Stands for services of AWS and for users who sign in elsewhere. None of them is a client here."""
+
+_ARN = "arn:aws:s3:::"
+_USER_ARN = "arn:aws:iam::"
+_VERSIONS = ("2012-10-17", "2008-10-17")
+_KNOWN_ACTIONS = {name.lower(): name for name in (*ACTIONS, *NOT_OFFERED)}
+
+Verdict = Literal["allow", "deny", "silent"]
+
+
+@attrs.frozen
+class PolicyQuestion:
+    """A request that a policy decides about."""
+
+    key_id: str | None
+    """The access key of the client, None if it has none."""
+
+    action: str
+    """The action, a name in `dynamo.features.access.rules.s3_actions`."""
+
+    resource: str
+    """The bucket, or the bucket, a slash and the key."""
+
+    values: Values
+    """Returns the values that conditions ask for."""
+
+
+@attrs.frozen
+class Choice:
+    """A list in a statement, for example of actions. It names what applies, or what does not."""
+
+    items: tuple[str, ...]
+    is_negated: bool = False
+
+    def has(self, found: bool) -> bool:
+        """Return True if the statement applies, given that an item was found in the list or not."""
+        return found != self.is_negated
+
+
+@attrs.frozen
+class Statement:
+    """A rule of a policy."""
+
+    effect: Literal["allow", "deny"]
+
+    principals: Choice
+    """Ids of access keys, or `EVERYBODY`."""
+
+    actions: Choice
+    """Patterns of action names in small letters, without the prefix `s3:`."""
+
+    resources: Choice
+    """Patterns of resources, without the prefix `arn:aws:s3:::`."""
+
+    conditions: tuple[Condition, ...]
+
+    def applies(self, question: PolicyQuestion) -> bool:
+        """Return True if the statement is about this request."""
+        who, name = self.principals.items, question.action.lower()
+        return (
+            self.principals.has(EVERYBODY in who or question.key_id in who)
+            and self.actions.has(any(matches_pattern(p, name) for p in self.actions.items))
+            and self.resources.has(any(_covers(p, question) for p in self.resources.items))
+            and all(condition.holds(question.values) for condition in self.conditions)
+        )
+
+    def texts(self) -> Iterable[str]:
+        """Yield the texts that may have variables."""
+        yield from self.resources.items
+        for condition in self.conditions:
+            yield from condition.wanted
+
+    @property
+    def is_public(self) -> bool:
+        """Return True if the statement gives something to clients that it does not name.
+
+        The source is "The meaning of public" in the AWS documentation.
+        """
+        if self.effect == "deny":
+            return False
+        is_for_all = EVERYBODY in self.principals.items or self.principals.is_negated
+        return is_for_all and not any(condition.names_clients for condition in self.conditions)
+
+
+@attrs.frozen
+class Policy:
+    """The policy of a bucket."""
+
+    statements: tuple[Statement, ...]
+
+    def verdict(self, question: PolicyQuestion) -> Verdict:
+        """Return what the policy says about a request."""
+        found: Verdict = "silent"
+        for statement in self.statements:
+            if statement.applies(question):
+                if statement.effect == "deny":
+                    return "deny"
+                found = "allow"
+        return found
+
+    @property
+    def is_public(self) -> bool:
+        """Return True if the policy gives something to everybody."""
+        return any(statement.is_public for statement in self.statements)
+
+    @property
+    def key_ids(self) -> frozenset[str]:
+        """Return the access keys that the policy names."""
+        named = (item for each in self.statements for item in each.principals.items)
+        return frozenset(named) - {EVERYBODY, _NOBODY}
+
+
+def _covers(pattern: str, question: PolicyQuestion) -> bool:
+    """Return True if a resource of a statement includes that of a request."""
+    if has_variables(pattern):
+        return matches_filled(pattern, question.resource, question.values)
+    return matches_pattern(pattern, question.resource)
+
+
+def parse_policy(text: str, bucket: str) -> Policy:
+    """Return the policy that a JSON document describes.
+
+    Raise `PolicyError` if it is not valid, or has an element that is not supported.
+    """
+    if text.count("*") > STARS_MAX:
+        raise PolicyError(f"A policy has at most {STARS_MAX} characters *.")
+    try:
+        document = parse_json(text, _without_repeats)
+    except ValueError as error:
+        raise PolicyError(f"The policy is not valid JSON. It {error}.") from None
+    if not isinstance(document, dict):
+        raise PolicyError("The policy must be a JSON object.")
+    _refuse_others(document, ("Version", "Id", "Statement"))
+    version = document.get("Version", _VERSIONS[1])
+    if version not in _VERSIONS:
+        raise PolicyError(f"The policy must have the Version {_VERSIONS[0]}.")
+    statements = document.get("Statement")
+    if isinstance(statements, dict):
+        statements = [statements]
+    if not isinstance(statements, list) or not statements:
+        raise PolicyError("The policy must have a Statement.")
+    with_variables = version == _VERSIONS[0]
+    found = tuple(_statement(each, bucket, with_variables) for each in statements)
+    if sum(has_variables(text) for each in found for text in each.texts()) > VARIABLES_MAX:
+        raise PolicyError(f"Variables can be in at most {VARIABLES_MAX} texts of a policy.")
+    return Policy(found)
+
+
+def _statement(found: Any, bucket: str, with_variables: bool) -> Statement:
+    if not isinstance(found, dict):
+        raise PolicyError("Each Statement must be a JSON object.")
+    lists = ("Principal", "Action", "Resource")
+    _refuse_others(found, ("Sid", "Effect", "Condition", *lists, *(f"Not{name}" for name in lists)))
+    if found.get("Effect") not in ("Allow", "Deny"):
+        raise PolicyError("The Effect of a statement must be Allow or Deny.")
+    principals = _choice(found, "Principal", _principals)
+    actions = _choice(found, "Action", _actions)
+    resources = _choice(found, "Resource", lambda value: _resources(value, bucket, with_variables))
+    if not actions.is_negated:
+        _require_resource(actions, resources)
+    return Statement(
+        "allow" if found["Effect"] == "Allow" else "deny",
+        principals,
+        actions,
+        resources,
+        parse_conditions(found.get("Condition", {}), with_variables=with_variables),
+    )
+
+
+def _choice(statement: Mapping[str, Any], name: str, read: Any) -> Choice:
+    """Return a list of a statement, which is there under its name or under "Not" and the name."""
+    is_negated = f"Not{name}" in statement
+    if is_negated == (name in statement):
+        raise PolicyError(f"A statement must have either {name} or Not{name}.")
+    return Choice(tuple(read(statement[f"Not{name}" if is_negated else name])), is_negated)
+
+
+def _principals(value: Any) -> Iterable[str]:
+    if value == EVERYBODY:
+        return (EVERYBODY,)
+    if not isinstance(value, dict) or not value:
+        raise PolicyError('The Principal must be "*" or {"AWS": …}.')
+    _refuse_others(value, ("AWS", "CanonicalUser", "Service", "Federated"))
+    return [
+        _principal(item) if kind in ("AWS", "CanonicalUser") else _outsider(kind, item)
+        for kind in value
+        for item in read_texts(value[kind], "Principal")
+    ]
+
+
+def _outsider(kind: str, text: str) -> str:
+    """Return what stands for a service of AWS, or for a user who signs in elsewhere."""
+    if kind == "Service" and not text.endswith(".amazonaws.com"):
+        raise PolicyError(f"The Principal {text!r} is not the name of a Service.")
+    return _NOBODY
+
+
+def _principal(text: str) -> str:
+    """Return the id of the access key that a principal names.
+
+    Each access key is a user of its own. Its id is its account, its name and its canonical id.
+    """
+    if not text:
+        raise PolicyError("The policy has an empty Principal.")
+    if not text.startswith(_USER_ARN):
+        return text
+    account, _, user = text.removeprefix(_USER_ARN).partition(":")
+    if user == "root":
+        return account
+    key_id = user.removeprefix("user/")
+    if key_id == user or "/" in key_id or account not in ("", key_id):
+        raise PolicyError(f"The Principal {text!r} names no access key of this store.")
+    return key_id
+
+
+def _actions(value: Any) -> Iterable[str]:
+    for text in read_texts(value, "Action"):
+        prefix, _, name = text.lower().partition(":")
+        if text == "*":
+            name = "*"
+        elif prefix != "s3" or not any(matches_pattern(name, known) for known in _KNOWN_ACTIONS):
+            raise PolicyError(f"The policy has an unknown Action: {text!r}.")
+        yield name
+
+
+def _resources(value: Any, bucket: str, with_variables: bool) -> Iterable[str]:
+    for text in read_texts(value, "Resource"):
+        pattern = "*" if text == "*" else text.removeprefix(_ARN)
+        name = pattern.partition("/")[0]
+        if (pattern == text and text != "*") or not matches_pattern(name, bucket):
+            raise PolicyError(f"The Resource {text!r} is not in the bucket {bucket!r}.")
+        yield read_text(pattern, with_variables=with_variables)
+
+
+def _require_resource(actions: Choice, resources: Choice) -> None:
+    """Refuse a statement with an action that cannot apply to any of its resources."""
+    if resources.is_negated:
+        return
+    has_objects = any("/" in item or item.endswith("*") for item in resources.items)
+    has_bucket = any("/" not in item for item in resources.items)
+    for pattern in actions.items:
+        named = [known for low, known in _KNOWN_ACTIONS.items() if matches_pattern(pattern, low)]
+        kinds = {known not in ACTIONS or ACTIONS[known].kind != "bucket" for known in named}
+        is_offered = any(known in ACTIONS for known in named)
+        if is_offered and not ((True in kinds and has_objects) or (False in kinds and has_bucket)):
+            raise PolicyError(
+                f"The Action s3:{pattern} does not apply to any Resource of its statement."
+            )
+
+
+def _refuse_others(found: Mapping[str, Any], known: Iterable[str]) -> None:
+    """Refuse elements that are not known, because they could not be obeyed."""
+    others = sorted(found.keys() - set(known))
+    if others:
+        raise PolicyError(f"The policy has an element that is not supported: {others[0]}.")
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Return a JSON object. Refuse repeated names, of which only the last would have an effect."""
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise PolicyError("The policy has an element twice.")
+    return found

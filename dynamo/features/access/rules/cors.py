@@ -1,0 +1,89 @@
+"""Rules by which web pages of other sites may use a bucket (cross-origin resource sharing, CORS).
+
+A browser first asks with an OPTIONS request which methods and headers a page of some origin may
+send. The first rule that fits the request answers. The source is "Elements of a CORS configuration"
+in the AWS documentation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from dynamo.features.access.rules.patterns import matches_pattern
+
+CORS = "cors"
+"""Name of the bucket's document with the rules."""
+
+METHODS = ("GET", "PUT", "HEAD", "POST", "DELETE")
+RULES_MAX = 100
+
+
+class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A rule of a bucket."""
+
+    origins: tuple[str, ...]
+    """Origins such as `https://example.com`, each with at most one `*` for any text."""
+
+    methods: tuple[str, ...]
+    headers: tuple[str, ...] = ()
+    """Names of headers that a page may send, each with at most one `*`."""
+
+    exposed: tuple[str, ...] = ()
+    """Names of headers of the response that the page may read."""
+
+    max_age_s: int | None = None
+    """Time for which the browser may remember the answer, in seconds."""
+
+    id: str = ""
+
+    def fits(self, origin: str, method: str, headers: Iterable[str] = ()) -> bool:
+        """Return True if a page of this origin may send such a request."""
+        return (
+            method in self.methods
+            and any(matches_pattern(pattern, origin) for pattern in self.origins)
+            and self._has_headers(name.lower() for name in headers)
+        )
+
+    def _has_headers(self, names: Iterable[str]) -> bool:
+        patterns = [pattern.lower() for pattern in self.headers]
+        return all(any(matches_pattern(each, name) for each in patterns) for name in names)
+
+    def response_headers(self, origin: str) -> list[tuple[str, str]]:
+        """Return the headers that let the browser show a response to the page."""
+        is_for_all = "*" in self.origins
+        found = [("Access-Control-Allow-Origin", "*" if is_for_all else origin)]
+        if not is_for_all:
+            found.append(("Access-Control-Allow-Credentials", "true"))
+        found.append(("Access-Control-Allow-Methods", ", ".join(self.methods)))
+        if self.exposed:
+            found.append(("Access-Control-Expose-Headers", ", ".join(self.exposed)))
+        if self.max_age_s is not None:
+            found.append(("Access-Control-Max-Age", str(self.max_age_s)))
+        vary = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method"
+        return [*found, ("Vary", vary)]
+
+
+_decoder = msgspec.json.Decoder(tuple[CorsRule, ...])
+
+
+def encode_rules(rules: Sequence[CorsRule]) -> str:
+    """Return the text in which the rules of a bucket are stored."""
+    return msgspec.json.encode(rules).decode()
+
+
+def decode_rules(text: str) -> tuple[CorsRule, ...]:
+    """Return the rules of a bucket. There are none if the text is empty or cannot be read."""
+    try:
+        return _decoder.decode(text) if text else ()
+    except msgspec.MsgspecError:
+        return ()
+
+
+def find_rule(
+    rules: Iterable[CorsRule], origin: str, method: str, headers: Iterable[str] = ()
+) -> CorsRule | None:
+    """Return the first rule that fits a request, or None."""
+    asked = tuple(headers)
+    return next((rule for rule in rules if rule.fits(origin, method, asked)), None)

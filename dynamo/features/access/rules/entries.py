@@ -1,0 +1,109 @@
+"""The form in which access keys and rights are stored.
+
+Each of them is an entry of its own in the table of buckets, which all members replicate. So it has
+the promises of a bucket: once a change is acknowledged, a majority has it on disk, and all members
+that are up know it. Deleting an entry wins over everything older, so a revoked key never returns.
+
+    \\0key/ID                            an access key
+    \\0right/BUCKET_ID/ID/RIGHT/PREFIX   a right of a key in a bucket
+    \\0sealing/ID                        a key that encrypts the secrets of access keys
+    \\0admin                             the digest of the admin token
+    \\0first                             the id of the first key, which owns buckets without owner
+
+Each right has an entry of its own, so two rights that are given at the same time are both kept.
+"""
+
+from __future__ import annotations
+
+from typing import Literal, get_args
+
+import msgspec
+
+from dynamo.kernel.model.bucket import ENTRY_MARK
+
+RightName = Literal["read", "write", "owner"]
+"""`read` is to get and list files, `write` is to store and delete them. `owner` is both, and also
+to change the bucket's properties and rights, and to delete the bucket."""
+
+RIGHTS: tuple[RightName, ...] = get_args(RightName)
+
+SEALING = ENTRY_MARK + "sealing"
+"""Begins the names of sealing keys. Each has an entry of its own, so if two nodes make one at the
+same time, both are kept. Earlier releases know only one key, which has just this name. So the first
+key is stored under this name too."""
+
+ADMIN = ENTRY_MARK + "admin"
+FIRST = ENTRY_MARK + "first"
+_KEY = ENTRY_MARK + "key/"
+_RIGHT = ENTRY_MARK + "right/"
+
+
+class StoredKey(msgspec.Struct, frozen=True, array_like=True):
+    """The content of a key's entry."""
+
+    name: str
+    """A name for people."""
+
+    secret: bytes
+    """The secret, encrypted (`dynamo.features.secrets.rules`)."""
+
+    expires_ms: int | None = None
+    """Wall clock time at which the key ends, in milliseconds since the epoch."""
+
+    create_buckets: bool = False
+    """True if the key may create buckets."""
+
+    email: str = ""
+    """An address by which S3 clients can name the key's user, "" if there is none."""
+
+
+class Right(msgspec.Struct, frozen=True):
+    """A right of a key in a bucket."""
+
+    bucket_id: bytes
+    key_id: str
+    right: RightName
+    prefix: str = ""
+    """The right is only for files whose names begin with this."""
+
+    @property
+    def entry_name(self) -> str:
+        """Return the name of the entry that stores this right."""
+        return f"{_RIGHT}{self.bucket_id.hex()}/{self.key_id}/{self.right}/{self.prefix}"
+
+
+_stored_key = msgspec.msgpack.Decoder(StoredKey)
+
+
+def key_entry_name(key_id: str) -> str:
+    """Return the name of the entry that stores a key."""
+    return _KEY + key_id
+
+
+def key_id_of(name: str) -> str | None:
+    """Return the id of the key that an entry stores, or None for other entries."""
+    return name.removeprefix(_KEY) if name.startswith(_KEY) else None
+
+
+def right_of(name: str) -> Right | None:
+    """Return the right that an entry stores, or None for other entries.
+
+    Also return None if the entry cannot be decoded.
+    """
+    if not name.startswith(_RIGHT):
+        return None
+    try:
+        bucket_id, key_id, right, prefix = name.removeprefix(_RIGHT).split("/", 3)
+        return Right(bytes.fromhex(bucket_id), key_id, msgspec.convert(right, RightName), prefix)
+    except (ValueError, msgspec.MsgspecError):
+        return None
+
+
+def encode_key(key: StoredKey) -> bytes:
+    """Return the content of a key's entry."""
+    return msgspec.msgpack.encode(key)
+
+
+def decode_key(data: bytes) -> StoredKey:
+    """Return the key that an entry contains. Raise `msgspec.MsgspecError` if it has none."""
+    return _stored_key.decode(data)

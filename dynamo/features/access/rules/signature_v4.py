@@ -1,0 +1,404 @@
+"""AWS Signature Version 4, with which a client proves that it has a key's secret.
+
+The signature is an HMAC over the request's method, path, query, some headers, and the hash of its
+body. It travels in the `Authorization` header, or in the query of a presigned link. The source is
+"Signature Version 4 signing process" in the AWS documentation, with the rules for S3: the path is
+encoded once and is not normalized.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from functools import lru_cache
+from operator import itemgetter
+from typing import ClassVar
+from urllib.parse import quote_from_bytes, unquote_to_bytes
+
+import attrs
+import msgspec
+
+from dynamo.errors import AccessDenied
+from dynamo.http.query import REPEATED_MAX, parse_query
+
+ALGORITHM = b"AWS4-HMAC-SHA256"
+UNSIGNED = b"UNSIGNED-PAYLOAD"
+"""Stands for the hash of a body that is not signed."""
+
+EMPTY = hashlib.sha256().hexdigest().encode()
+"""Hash of an empty body."""
+
+CLOCK_S = 15 * 60
+"""Clocks of client and node may differ by this many seconds."""
+
+LINK_S_MAX = 7 * 24 * 3600
+"""A presigned link is valid for at most this many seconds."""
+
+Fields = Mapping[bytes, bytes]
+"""Header values by lower-case name."""
+
+_HEADER = re.compile(
+    rb"AWS4-HMAC-SHA256\s+Credential=([^,\s]+)\s*,\s*SignedHeaders=([^,\s]+)\s*,"
+    rb"\s*Signature=([0-9a-f]{64})\s*"
+)
+_TIME = re.compile(rb"([0-9]{4})([0-9]{2})([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z")
+_MOVED = re.compile(
+    rb"content-(?:md5|type)|x-amz-(?!algorithm|checksum-|content-sha256|credential|date|expires"
+    rb"|sdk-|security-token|signature|signedheaders|user-agent).+"
+)
+"""Matches the names of headers that a link may have in its query."""
+
+_LINK = itemgetter(
+    b"X-Amz-Algorithm",
+    b"X-Amz-Credential",
+    b"X-Amz-Date",
+    b"X-Amz-SignedHeaders",
+    b"X-Amz-Signature",
+)
+"""Returns the parameters that each link must have."""
+
+_RESERVED = re.compile(rb"[^A-Za-z0-9_.~-]")
+"""Matches a byte that is escaped in a signed query."""
+
+
+class RequestLine(msgspec.Struct, frozen=True):
+    """The parts of a request that a signature covers."""
+
+    method: bytes
+    path: bytes
+    """The path as it was sent, percent-encoded."""
+
+    query: bytes
+    """The query as it was sent, without the question mark."""
+
+    fields: Fields
+    host_bucket: bytes = b""
+    """A slash and the bucket's name, if the Host header names the bucket instead of the path."""
+
+
+class ClientSignature(msgspec.Struct, frozen=True):
+    """The signature of a request, as the client sent it."""
+
+    key_id: str
+    time: bytes
+    """Time of the signature, such as b"20261219T153700Z"."""
+
+    scope: bytes
+    """Day, region, service and a fixed word, such as b"20261219/us-east-1/s3/aws4_request"."""
+
+    signed_headers: tuple[bytes, ...]
+    value: bytes
+    """The signature itself, 64 hexadecimal digits."""
+
+    payload: bytes
+    """Hash of the body in hexadecimal digits, or a word such as `UNSIGNED`."""
+
+    is_link: bool = False
+    """True if the signature is in the query."""
+
+    version: ClassVar[str] = ALGORITHM.decode()
+
+    @property
+    def made(self) -> float:
+        """Return the time of the signature in seconds since the epoch."""
+        return _seconds(self.time)
+
+    def is_made_with(self, secret: str, line: RequestLine) -> bool:
+        """Return True if `secret` makes this signature for the request."""
+        key = signing_key(secret, self.scope)
+        if hmac.compare_digest(sign(key, self._text(line.path, line)), self.value):
+            return True
+        # Some clients escape other characters in the path that they sign than in the one that they
+        # send. Both name the same file.
+        return hmac.compare_digest(sign(key, self._text(_encode_once(line.path), line)), self.value)
+
+    def describe(self, line: RequestLine) -> dict[str, bytes]:
+        """Return what a client has to sign for the request, by the names that AWS has for it."""
+        return {
+            "StringToSign": self._text(line.path, line),
+            "CanonicalRequest": self._canonical_request(line.path, line),
+        }
+
+    def _text(self, path: bytes, line: RequestLine) -> bytes:
+        """Return the "string to sign"."""
+        digest = hashlib.sha256(self._canonical_request(path, line)).hexdigest().encode()
+        return b"\n".join((ALGORITHM, self.time, self.scope, digest))
+
+    def _canonical_request(self, path: bytes, line: RequestLine) -> bytes:
+        headers = b"".join(
+            [
+                b"%b:%b\n" % (name, b" ".join(line.fields.get(name, b"").split()))
+                for name in self.signed_headers
+            ]
+        )
+        names = b";".join(self.signed_headers)
+        query = line.query and _canonical_query(line.query)
+        return b"\n".join((line.method, path, query, headers, names, self.payload))
+
+
+@attrs.define
+class FrameSigner:
+    """Checks the signatures of a body that is sent in signed frames.
+
+    Each signature covers the one before. The source is "Signature calculation: transferring a
+    payload in multiple chunks" in the AWS documentation.
+    """
+
+    key: bytes
+    """The signing key of the request."""
+
+    time: bytes
+    scope: bytes
+    last: bytes
+    """The signature of the request, and later that of the last frame."""
+
+    def check(self, given: bytes, kind: bytes, digest: bytes) -> None:
+        """Raise `AccessDenied` unless `given` signs a frame, or the trailers, with this digest."""
+        parts = [b"AWS4-HMAC-SHA256-" + kind, self.time, self.scope, self.last]
+        if kind == b"PAYLOAD":
+            parts.append(EMPTY)
+        self.last = sign(self.key, b"\n".join([*parts, digest]))
+        if not hmac.compare_digest(given, self.last):
+            raise AccessDenied("wrong_signature", "The signature of a part of the body is wrong.")
+
+
+def read_signature(line: RequestLine, now: float) -> ClientSignature | None:
+    """Return the signature of a request, or None if it has none.
+
+    `now` is in seconds since the epoch. Raise `AccessDenied` if the signature is malformed, too old
+    or from the future, or if it leaves out a header that it must cover.
+    """
+    header = line.fields.get(b"authorization", b"")
+    if header.startswith(ALGORITHM):
+        if b"X-Amz-Signature=" in line.query:
+            raise _bad("The request has two signatures, one in a header and one in the query.")
+        return _from_header(header, line.fields, now)
+    if b"X-Amz-Signature=" in line.query or b"X-Amz-Algorithm=" in line.query:
+        return _from_query(line, now)
+    return None
+
+
+def _from_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
+    match = _HEADER.fullmatch(header)
+    if match is None:
+        raise _bad("The Authorization header is not a valid signature (version 4).")
+    credential, names, value = match.groups()
+    key_id, scope = read_scope(credential)
+    time = fields.get(b"x-amz-date") or _date_header(fields.get(b"date", b""))
+    require_recent(_seconds(time), now)
+    _require_day(time, scope)
+    payload = fields.get(b"x-amz-content-sha256")
+    if payload is None:
+        # Some clients leave the hash out if there is no body.
+        if fields.get(b"content-length", b"0") != b"0" or b"transfer-encoding" in fields:
+            raise AccessDenied("no_hash", "The header X-Amz-Content-SHA256 is missing.")
+        payload = EMPTY
+    signed = tuple(names.split(b";"))
+    _require_signed(signed, fields)
+    return ClientSignature(key_id, time, scope, signed, value, payload)
+
+
+def _from_query(line: RequestLine, now: float) -> ClientSignature:
+    given = dict(parse_query(line.query))
+    try:
+        algorithm, credential, time, names, value = _LINK(given)
+        lasts = int(given.get(b"X-Amz-Expires", b"604800"))
+    except (KeyError, ValueError):
+        raise AccessDenied(
+            "bad_link", "The link is not complete. Copy all of it, or make a new one."
+        ) from None
+    if algorithm != ALGORITHM or lasts > LINK_S_MAX:
+        raise AccessDenied(
+            "bad_link", "The link has a wrong algorithm, or is valid for more than 7 days."
+        )
+    key_id, scope = read_scope(credential)
+    made = _seconds(time)
+    _require_day(time, scope)
+    if lasts < 1 or now > made + lasts or now < made - CLOCK_S:
+        raise AccessDenied("link_expired", "This link is not valid any more. Ask for a new one.")
+    signed = tuple(names.split(b";"))
+    _require_signed(signed, line.fields)
+    payload = line.fields.get(b"x-amz-content-sha256", UNSIGNED)
+    return ClientSignature(key_id, time, scope, signed, value, payload, is_link=True)
+
+
+def make_link(
+    method: bytes,
+    path: bytes,
+    host: bytes,
+    key_id: str,
+    secret: str,
+    now: float,
+    seconds: int,
+    parameters: Iterable[tuple[bytes, bytes]] = (),
+) -> bytes:
+    """Return the query of a link that lets anybody send this one request for some seconds.
+
+    `path` is percent-encoded, and the names and values in `parameters` are not. `host` has the
+    port, as clients will send it.
+    """
+    time = _time(now)
+    scope = time[:8] + b"/us-east-1/s3/aws4_request"
+    query = b"&".join(
+        (
+            *(_encode(name) + b"=" + _encode(value) for name, value in parameters),
+            b"X-Amz-Algorithm=" + ALGORITHM,
+            b"X-Amz-Credential=" + _encode(key_id.encode() + b"/" + scope),
+            b"X-Amz-Date=" + time,
+            b"X-Amz-Expires=%d" % seconds,
+            b"X-Amz-SignedHeaders=host",
+        )
+    )
+    draft = ClientSignature(key_id, time, scope, (b"host",), b"", UNSIGNED, is_link=True)
+    text = draft._text(path, RequestLine(method, path, query, {b"host": host}))
+    return query + b"&X-Amz-Signature=" + sign(signing_key(secret, scope), text)
+
+
+@lru_cache(maxsize=1000)
+def signing_key(secret: str, scope: bytes) -> bytes:
+    """Return the key that signs all requests of one day, region and service."""
+    key = b"AWS4" + secret.encode()
+    for part in scope.split(b"/"):
+        key = hmac.digest(key, part, "sha256")
+    return key
+
+
+def sign(key: bytes, text: bytes) -> bytes:
+    """Return the signature of a text, as hexadecimal digits."""
+    signer = _keyed(key).copy()
+    signer.update(text)
+    return signer.hexdigest().encode()
+
+
+@lru_cache(maxsize=1000)  # To set up an HMAC takes longer than to sign with it.
+def _keyed(key: bytes) -> hmac.HMAC:
+    return hmac.new(key, digestmod="sha256")
+
+
+def read_scope(credential: bytes) -> tuple[str, bytes]:
+    """Return the key's id and the scope."""
+    key_id, _, scope = credential.partition(b"/")
+    if len(scope.split(b"/")) != 4 or not scope.endswith(b"/aws4_request"):
+        raise _bad("The credential of the signature must be ID/DAY/REGION/SERVICE/aws4_request.")
+    return key_id.decode("latin-1"), scope
+
+
+def _require_signed(signed: Sequence[bytes], fields: Fields) -> None:
+    """Refuse a signature that does not cover the host or one of the client's `X-Amz-*` headers.
+
+    A header may be named once. With a long one that is named thousands of times, the check of the
+    signature would take minutes.
+    """
+    covered = set(signed)
+    if len(covered) < len(signed):
+        raise _bad("The signature names a header twice.")
+    # A link signs no body, so it cannot cover the hash of one either.
+    covered.add(b"x-amz-content-sha256")
+    missing = [name for name in fields if name not in covered and name[:6] == b"x-amz-"]
+    if b"host" not in covered:
+        missing.append(b"host")
+    if missing:
+        names = ", ".join(sorted(name.decode("latin-1") for name in missing))
+        raise AccessDenied("unsigned_header", f"These headers must be signed: {names}.")
+
+
+def require_recent(made: float, now: float) -> None:
+    """Refuse a signature in a header whose time differs by more than `CLOCK_S` from `now`."""
+    age = now - made
+    if abs(age) > CLOCK_S:
+        raise AccessDenied(
+            "clock_differs",
+            f"The signature was made {abs(age):.0f} s {'ago' if age > 0 else 'in the future'}. "
+            f"At most {CLOCK_S} s are allowed. Set the clock of the client.",
+        )
+
+
+def signed_in_query(query: bytes) -> dict[bytes, bytes]:
+    """Return the headers that a link has in its query, by lower-case name.
+
+    Software that makes links moves the headers of the request there, so that the person who uses
+    the link need not send them. A checksum is left out, because it is that of an empty body.
+    """
+    if b"Signature=" not in query:
+        return {}
+    return {name.lower(): value for name, value in parse_query(query) if _is_moved(name)}
+
+
+@lru_cache(maxsize=REPEATED_MAX)
+def _is_moved(name: bytes) -> bool:
+    return _MOVED.fullmatch(name.lower()) is not None
+
+
+def _require_day(time: bytes, scope: bytes) -> None:
+    """Refuse a signature whose credential is for another day than its time."""
+    if scope[:9] != time[:8] + b"/":
+        raise _bad("The time of the signature is not on the day that its credential names.")
+
+
+@lru_cache(maxsize=1000)  # All requests of one second have the same time.
+def _seconds(time: bytes) -> float:
+    """Return the time of a signature in seconds since the epoch."""
+    match = _TIME.fullmatch(time)
+    if match is None:
+        raise _undated()
+    year, month, day, hour, minute, second = map(int, match.groups())
+    try:
+        return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
+    except ValueError:
+        raise _undated() from None
+
+
+def read_http_date(text: bytes) -> float | None:
+    """Return the date in a header as seconds since the epoch, None if it is none or is earlier."""
+    try:
+        moment = parsedate_to_datetime(text.decode("latin-1"))
+        moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
+    except (ValueError, OverflowError):
+        return None
+    return moment.timestamp() if moment.year >= 1970 else None
+
+
+def _date_header(text: bytes) -> bytes:
+    """Return an HTTP date in the form of `X-Amz-Date`, and any other text as it is."""
+    seconds = read_http_date(text)
+    return text if seconds is None else _time(seconds)
+
+
+def _time(seconds: float) -> bytes:
+    """Return seconds since the epoch in the form of `X-Amz-Date`."""
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ").encode()
+
+
+def _canonical_query(query: bytes) -> bytes:
+    """Return the query with its parameters sorted and encoded the same way, without a signature."""
+    pairs = [(_encode(n), _encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"]
+    return b"&".join(map(b"=".join, sorted(pairs)))
+
+
+@lru_cache(maxsize=REPEATED_MAX)
+def _encode(text: bytes) -> bytes:
+    return _RESERVED.sub(_escape, text)
+
+
+def _escape(found: re.Match[bytes]) -> bytes:
+    return b"%%%02X" % found[0][0]
+
+
+def _encode_once(path: bytes) -> bytes:
+    """Return the path with every character escaped in the usual way. An escaped slash stays so."""
+    return b"%2F".join(
+        quote_from_bytes(unquote_to_bytes(part), safe="/-_.~").encode()
+        for part in re.split(rb"%2[Ff]", path)
+    )
+
+
+def _undated() -> AccessDenied:
+    return AccessDenied("no_date", "The signature has no valid time. Send it as X-Amz-Date.")
+
+
+def _bad(detail: str) -> AccessDenied:
+    return AccessDenied("bad_signature", detail)

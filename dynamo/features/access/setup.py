@@ -1,0 +1,215 @@
+"""The preparations of a cluster for access keys.
+
+Each node that asks clients for keys looks after them when it has joined:
+
+- The first key of the cluster exists. The node that made it stores it in its folder of secrets.
+- All members accept the admin token that the first node made (`dynamo.config.first_start`). If
+  the cluster has none, the first node that needs it makes it.
+- The secrets of all keys are encrypted under the cluster's present secret.
+
+The log shows these secrets only if nobody else can read it. Otherwise it names their files.
+"""
+
+from __future__ import annotations
+
+from shlex import quote
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from dynamo.config.commands import credential, curl, invitation, login
+from dynamo.config.first_start import Preparation
+from dynamo.config.schema import ConfigError
+from dynamo.config.secret_folder import SecretFolder
+from dynamo.errors import DynamoError
+from dynamo.features.access.keys import AccessKeys, NewKey
+from dynamo.kernel.membership.membership import Membership
+from dynamo.log import is_private, make_logger
+
+SOON_S = 0.5
+"""Seconds from one try to the next until everything is done."""
+
+LATER_S = 60.0
+"""Seconds from one look to the next after that. The cluster's secret may have changed."""
+
+SPARE_AFTER_S = 2.0
+"""Seconds for which a node that has joined waits for the admin token of a first node."""
+
+FIRST_KEY = "first_key"
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class AccessSetup:
+    """The care of one node for keys and tokens. `clock` is the reactor."""
+
+    preparation: Preparation
+    keys: AccessKeys
+    view: Membership
+    clock: Any
+    asks_for_keys: bool
+    """True if clients of this node need an access key."""
+
+    _offers_token: bool = False
+    """True while the folder of secrets has an admin token that the cluster may not use."""
+
+    _gave_token: bool = False
+    """True if the cluster got its admin token from this process."""
+
+    _shown_key: str = ""
+    """The id of the key that this node has shown as the first one, "" if it has shown none."""
+
+    _joined_at: float | None = None
+    _timer: IDelayedCall | None = None
+    _stopped: bool = False
+
+    def start(self) -> None:
+        """Begin, if there can be anything to do."""
+        if self.asks_for_keys or self.preparation.config.cluster.secrets:
+            self._timer = self.clock.callLater(SOON_S, self._look)
+
+    def stop(self) -> None:
+        """Stop."""
+        self._stopped = True
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def _look(self) -> None:
+        Deferred.fromCoroutine(self._try()).addErrback(
+            lambda failure: log.failure("The set-up of access keys failed", failure=failure)
+        )
+
+    async def _try(self) -> None:
+        is_done = False
+        try:
+            if self.view.joined:
+                is_done = await self._set_up()
+        except DynamoError as error:
+            # Too few members may be up. Clients with keys are served anyway.
+            log.debug("Access keys are not set up yet: {why}", why=error)
+        if not self._stopped:
+            self._timer = self.clock.callLater(LATER_S if is_done else SOON_S, self._look)
+
+    async def _set_up(self) -> bool:
+        """Do what is missing. Return False if this node should soon look again."""
+        keys, token = self.keys, self.preparation.shared_admin_token
+        await keys.rewrap()
+        if not self.asks_for_keys:
+            return True
+        if self._joined_at is None:
+            self._joined_at = self.clock.seconds()
+        lacks_token = bool(self.preparation.spare_admin_token) and not keys.has_admin_token
+        is_early = self.clock.seconds() < self._joined_at + SPARE_AFTER_S
+        if token and not keys.is_admin_token(token):
+            await keys.set_admin_token(token)
+        elif self._offers_token or (lacks_token and not is_early):
+            await self._use_spare_token()
+        if self._gave_token and not keys.is_admin_token(self.preparation.spare_admin_token):
+            self._withdraw_token()
+        if keys.lacks_first:
+            made = await keys.make_first()
+            if made is not None:
+                tell_first_key(self.preparation, made)
+                self._shown_key = made.id
+            return False
+        if self._shown_key not in ("", keys.table.first_key):
+            log.warn(
+                "The first access key of the cluster is {first}, because another node made it at "
+                "the same moment. That node has it in secrets/first_key. {shown} works too, but "
+                "does not own the buckets that were made without a key.",
+                first=keys.table.first_key,
+                shown=self._shown_key,
+            )
+            self._shown_key = ""
+        return not lacks_token
+
+    async def _use_spare_token(self) -> None:
+        """Give the cluster an admin token, unless another node is faster."""
+        token = self.preparation.spare_admin_token
+        folder = SecretFolder(self.preparation.config.node.data_dir)
+        folder.write("admin", f"{token}\n")
+        self._offers_token = True  # If this try fails, the next one must still end it.
+        await self.keys.make_admin_token(token)
+        self._offers_token = False
+        if self.keys.is_admin_token(token):
+            self._gave_token = True
+            tell_admin_token(self.preparation, token)
+        else:
+            # The next start of this node would replace the cluster's token by this one.
+            folder.delete("admin")
+
+    def _withdraw_token(self) -> None:
+        """Delete the admin token that this node gave, because the cluster has another one now."""
+        self._gave_token = False
+        SecretFolder(self.preparation.config.node.data_dir).delete("admin")
+        log.warn(
+            "The admin token that this node has shown is no longer valid, because another node has "
+            "given the cluster one too. That node has it in secrets/admin or in its configuration."
+        )
+
+
+def tell_cluster(preparation: Preparation) -> None:
+    """Log that a cluster is new, how to add nodes, and the token for its operators."""
+    config = preparation.config
+    log.info(
+        "This node starts a new cluster without files, because {where} has no data. If you expect "
+        "your files here, stop the node and correct node.data_dir.",
+        where=str(config.node.data_dir),
+    )
+    if not config.listen.cluster.is_loopback:
+        if is_private():
+            text, command = "run this command there", invitation(config)
+        else:
+            text, command = "run there what this command prints here", "dynamo invite"
+            command += f" --conf {quote(str(config.file))}" if config.file else ""
+        log.info(
+            "To add a node, install dynamo on another machine and {text}:",
+            text=text,
+            commands=[command],
+        )
+    if preparation.shared_admin_token:
+        tell_admin_token(preparation, preparation.shared_admin_token)
+
+
+def tell_admin_token(preparation: Preparation, token: str) -> None:
+    """Log where the admin token is, with a command that uses it."""
+    file = SecretFolder(preparation.config.node.data_dir).where / "admin"
+    word = credential(token, None if is_private() else file)
+    log.info(
+        "The admin token of the cluster is in {file}. It is for those who look after its nodes and "
+        "keys. With this command, `dynamo` uses it from now on:",
+        file=str(file),
+        commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", word)],
+    )
+
+
+def tell_first_key(preparation: Preparation, made: NewKey) -> None:
+    """Store the first key of the cluster, and log commands that use it."""
+    secret, folder = f"{made.id}.{made.secret}", preparation.folder
+    if folder is None:
+        log.info("This is the first access key of the cluster, {key_id}.", key_id=made.id)
+        return
+    try:
+        folder.write(FIRST_KEY, f"{secret}\n")
+    except ConfigError as error:
+        log.warn(
+            "The first access key could not be stored: {why}. With the admin token, `dynamo key "
+            "make` makes another one.",
+            why=error.problem,
+        )
+        return
+    word = credential(secret, None if is_private() else folder.where / FIRST_KEY)
+    log.info(
+        "This is the first access key of the cluster, {key_id}. It can make buckets, and is in "
+        "{file}. The first command makes a bucket. With the second one, `dynamo` uses the key from "
+        "now on:",
+        key_id=made.id,
+        file=str(folder.where / FIRST_KEY),
+        commands=[
+            curl(preparation, word, "PUT", "/v1/buckets/first"),
+            login(preparation, "DYNAMO_KEY", word),
+        ],
+    )

@@ -1,0 +1,1 @@
+"""The verbs `dynamo key` and `dynamo link`."""

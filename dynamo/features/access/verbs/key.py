@@ -1,0 +1,233 @@
+"""The verbs `dynamo key make`, `allow`, `disallow`, `rm` and `ls`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.places import STORED_PATH, StoredPath, read_path
+from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.terminal import print_table
+from dynamo.client.verb_names import GroupWithOtherNames
+from dynamo.client.words import moment, names, printable
+from dynamo.text.moments import read_deadline
+
+Json = Mapping[str, Any]
+
+RIGHTS = {
+    "read": "Read and list the files in this bucket, or only those whose names begin so.",
+    "write": "Store and delete files there.",
+    "owner": "Do everything with this bucket.",
+}
+
+
+def with_rights(verb: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a verb an option for each right."""
+    for right, text in reversed(RIGHTS.items()):
+        verb = click.option(
+            f"--{right}",
+            multiple=True,
+            type=STORED_PATH,
+            metavar="BUCKET" if right == "owner" else "BUCKET[/PREFIX]",
+            help=text,
+        )(verb)
+    return verb
+
+
+@click.group(cls=GroupWithOtherNames)
+def command() -> None:
+    """Make and revoke access keys, and give them rights."""
+
+
+def _read_end(text: str, now: float) -> str:
+    """Return the end of a key as in RFC 3339."""
+    try:
+        seconds = read_deadline(text, now, is_local=True) / 1000
+        if seconds <= now:
+            raise ValueError("is past; give a later time, with its year")
+        return datetime.fromtimestamp(seconds, UTC).isoformat()
+    except ValueError as error:
+        raise click.BadParameter(f"{text!r} {error}.", param_hint="'--expires'") from None
+
+
+@command.command("make")
+@click.argument("name")
+@with_rights
+@click.option("--create-buckets", is_flag=True, help="The key may make buckets of its own.")
+@click.option("--expires", metavar="TIME", help="Revoke the key after, say, 90d, or on 2027-01-31.")
+@click.option("--email", default="", help="An address by which S3 clients can name the key's user.")
+@with_cluster
+def make(
+    session: Session,
+    name: str,
+    create_buckets: bool,
+    expires: str | None,
+    email: str,
+    **rights: tuple[str],
+) -> None:
+    """Make a key and print it. NAME is for people."""
+    end = None if expires is None else _read_end(expires, session.timing.wall())
+    client, wanted = session.client(), list(_read_rights(rights))
+    for place, _ in wanted:
+        client.ask("GET", f"/v1/buckets/{quoted(place.bucket)}")
+    body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
+    if email:
+        body["email"] = email
+    if end is not None:
+        body["expires"] = end
+    # A second try could make a second key.
+    answer = client.ask("POST", "/v1/keys", body=body, repeat=False)
+    made = answer.json()
+    try:
+        _allow(client, made["id"], wanted)
+    except Failure as failure:
+        advice = f"The key is not usable. `dynamo key rm {made['id']}` removes it."
+        raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    click.echo(f"{made['id']}.{made['secret']}")
+    click.echo(
+        "Store this key now, because it is shown only once. `dynamo login` and DYNAMO_KEY take it "
+        "as it is. For S3, the part before the dot is the access key ID, and the rest is the "
+        "secret.",
+        err=True,
+    )
+    if not session.login.has_credentials:
+        # The node would have refused to make a key for somebody without the admin token.
+        click.echo(
+            "The cluster also serves clients without a key. If it should not, set `access: keys` "
+            "on all nodes.",
+            err=True,
+        )
+    if not wanted and not create_buckets:
+        click.echo(
+            "It has no rights yet. This lets it store files:  "
+            f"dynamo key allow {made['id']} --write BUCKET",
+            err=True,
+        )
+
+
+@command.command("allow")
+@click.argument("key")
+@with_rights
+@with_cluster
+def allow(session: Session, key: str, **rights: tuple[str]) -> None:
+    """Give a key more rights. KEY is its name or its id."""
+    wanted = list(_read_rights(rights))
+    if not wanted:
+        raise click.UsageError("Say which right, such as --read photos.")
+    client = session.client()
+    _allow(client, _find(client, key)["id"], wanted)
+
+
+@command.command("disallow")
+@click.argument("key")
+@click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
+@with_cluster
+def disallow(session: Session, key: str, place: str) -> None:
+    """Take away a key's rights in a bucket.
+
+    With a prefix, only those for this prefix.
+    """
+    client, where = session.client(), read_path(place)
+    query = {"prefix": where.key} if where.key else None
+    key_id = _find(client, key)["id"]
+    client.ask("DELETE", f"/v1/buckets/{quoted(where.bucket)}/keys/{quoted(key_id)}", query)
+    # A mistyped prefix takes nothing away, and the maker of a bucket stays its owner.
+    left = [right for right in _find(client, key_id)["rights"] if right["bucket"] == where.bucket]
+    if left:
+        rights = ", ".join(_rights_as_text({"rights": left, "create_buckets": False}))
+        click.echo(f"The key still has these rights there: {printable(rights)}", err=True)
+
+
+@command.command("rm")
+@click.argument("key")
+@with_yes
+@with_cluster
+def revoke(session: Session, key: str, yes: bool) -> None:
+    """Revoke a key for good. KEY is its name or its id."""
+    client = session.client()
+    found = _find(client, key)
+    confirm(f"Revoke the key {_name_and_id(found)}? Its clients are then refused.", yes)
+    # It was there a moment ago. So if it is gone now, an earlier try has revoked it.
+    answer = client.ask("DELETE", f"/v1/keys/{quoted(found['id'])}", accept=(404,))
+    revoked, text = answer.json(), ""
+    if answer.status == 200:
+        members = revoked.get("known_to", ())
+        verb = "refuses" if len(members) == 1 else "refuse"
+        text = f"{names(members)} {verb} it from now on."
+    if revoked.get("unknown_to"):
+        text += f" {names(revoked['unknown_to'])} cannot be reached, and will learn it later."
+    session.print_or_say(answer, text)
+
+
+@command.command("ls")
+@with_cluster
+def listed(session: Session) -> None:
+    """List all keys and their rights."""
+    answer = session.client().ask("GET", "/v1/keys")
+    if session.as_json:
+        session.print_answer(answer)
+        return
+    keys = answer.json()["keys"]
+    if not keys:
+        click.echo("There are no keys. `dynamo key make NAME` makes one.", err=True)
+        return
+    now = session.timing.wall()
+    rows = [
+        (
+            key["name"],
+            key["id"],
+            "never" if key["expires"] is None else moment(key["expires"], now),
+            ", ".join(_rights_as_text(key)) or "none",
+        )
+        for key in keys
+    ]
+    print_table(("NAME", "ID", "EXPIRES", "RIGHTS"), rows)
+
+
+def _rights_as_text(key: Json) -> Iterable[str]:
+    for right in key["rights"]:
+        yield f"{right['right']} {right['bucket']}/{right['prefix'] or ''}"
+    if key["create_buckets"]:
+        yield "make buckets"
+
+
+def _read_rights(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
+    """Yield the place and the name of each right that the user gave."""
+    for right, places in rights.items():
+        for text in places:
+            place = read_path(text)
+            if right == "owner" and place.key:
+                raise click.UsageError(
+                    f"An owner has the whole bucket. Write --owner {place.bucket}."
+                )
+            yield place, right
+
+
+def _allow(client: NodeClient, key_id: str, rights: Iterable[tuple[StoredPath, str]]) -> None:
+    for place, right in rights:
+        path = f"/v1/buckets/{quoted(place.bucket)}/keys/{quoted(key_id)}"
+        client.ask("PUT", path, body={"right": right, "prefix": place.key or None})
+
+
+def _find(client: NodeClient, text: str) -> Json:
+    """Return the key with this name or id. Raise `Failure` unless there is exactly one."""
+    keys: list[Json] = client.ask("GET", "/v1/keys").json()["keys"]
+    found = [key for key in keys if text == key["id"]] or [k for k in keys if text == k["name"]]
+    if not found:
+        raise Failure(f"There is no key {printable(text)}.", NOT_THERE)
+    if len(found) > 1:
+        ids = names([key["id"] for key in found])
+        raise Failure(f"Several keys have the name {printable(text)}: {ids}. Give the id of one.")
+    return found[0]
+
+
+def _name_and_id(key: Json) -> str:
+    return f"{printable(key['name'])} ({key['id']})" if key["name"] else str(key["id"])

@@ -1,0 +1,1 @@
+"""One route for the settings that several features keep for a bucket."""

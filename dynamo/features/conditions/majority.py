@@ -1,0 +1,82 @@
+"""Asks the owners of a key until a majority of each ring has answered."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence, Set
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import QuorumNotMet, StorageFull
+from dynamo.features.conditions.messages import Outbid
+from dynamo.kernel.coordinator.replication import ReplicationContext
+from dynamo.kernel.quorum.poll import Inquiry
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.ring.preference_list import PreferenceList
+
+
+class MajorityInquiry(Inquiry[Any]):
+    """A question to as few owners as make a majority with those that are `done` already.
+
+    It also ends if an owner is `Outbid`. The request that began at the moment `since` of
+    `GracePeriods` counts as in progress while any question is open, even after the wait.
+    """
+
+    def __init__(
+        self,
+        replication: ReplicationContext,
+        pace: TimeoutQueue,
+        ask: Callable[[str], Deferred[Any]],
+        preference: PreferenceList,
+        since: int,
+        *,
+        done: Collection[str] = (),
+        first: Collection[str] = (),
+    ) -> None:
+        """The owners in `first` are asked before the others."""
+        view, self._quorum, self._known = replication.view, preference.majorities, frozenset(done)
+        self._grace, self._since = replication.grace, since
+        me, costs = view.name, {}
+        for name in preference.all_owners:
+            if name not in done:
+                # Each node prefers the next one by name, so that its questions share batches.
+                is_away = name != me and not view.is_healthy(name)
+                costs[name] = (name not in first, name != me, is_away, name < me, name)
+        names: Sequence[str] = sorted(costs, key=costs.__getitem__)
+        Inquiry.__init__(self, ask, names, 0, pace)
+        self.outbid: Outbid | None = None
+
+    async def run(self, operation: str, until: float) -> None:
+        """Return when a majority has answered, or an owner is outbid.
+
+        `operation` names the request in errors. Raises `QuorumNotMet` and `StorageFull`.
+        """
+        left_s = until - self.clock.seconds()
+        if left_s > 0:
+            await self.start(left_s)
+        if self.is_enough():
+            return
+        why = self.missing_answers() or "the time is over"
+        if operation == "write" and any(isinstance(e, StorageFull) for e in self.errors.values()):
+            raise StorageFull(f"Too few nodes have room for this write ({why}).")
+        raise QuorumNotMet(operation, *self._quorum.shortfall(self._known.union(self.answers)), why)
+
+    def ask(self, name: str, asked: Deferred[Any]) -> None:
+        self._grace.enter(self._since)
+        Inquiry.ask(self, name, asked)
+
+    def note_answer(self, name: str, answer: Any) -> None:
+        self.answers[name] = answer
+        if type(answer) is Outbid:
+            self.outbid = answer
+        self._grace.leave(self._since)
+
+    def note_error(self, name: str, error: BaseException) -> None:
+        Inquiry.note_error(self, name, error)
+        self._grace.leave(self._since)
+
+    def is_enough(self) -> bool:
+        return self.outbid is not None or self.suffice(self.answers.keys())
+
+    def suffice(self, names: Set[str]) -> bool:
+        return self._quorum.is_met(self._known.union(names))

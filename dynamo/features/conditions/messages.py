@@ -1,0 +1,69 @@
+"""The messages by which the owners of a file decide a conditional write.
+
+`dynamo.features.conditions.acceptor` answers them. They belong to `CONDITIONAL_WRITES` of the
+protocol.
+"""
+
+from __future__ import annotations
+
+from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
+
+
+class Prepare(PeerRequest, frozen=True, array_like=True, tag=60):
+    """Ask an owner to promise that it accepts no proposal for a file with a lower ballot."""
+
+    bucket_id: bytes
+    key: bytes
+    ballot: int
+
+
+class Accept(PeerRequest, frozen=True, array_like=True, tag=61):
+    """Ask an owner to store a proposal in place of the last one for the file."""
+
+    proposal: Proposal
+
+
+class TakeOver(PeerRequest, frozen=True, array_like=True, tag=62):
+    """Ask a member to promise a ballot for all files, and to send its proposals."""
+
+    ballot: int
+    """0 asks only for the highest ballot that the member has promised."""
+
+    after: bytes = b""
+    """`ProposalsReply.last` of the reply before."""
+
+
+class Promised(PeerReply, frozen=True, array_like=True, tag=60):
+    """The reply to `Prepare`."""
+
+    record: Record
+    """The file's own record, without content."""
+
+    proposal: Proposal | None = None
+    """The last proposal that the owner has accepted, if it still has it."""
+
+    awaiting: tuple[str, ...] = ()
+    """Members that keep hints for the owner. The record counts only together with theirs."""
+
+
+class Accepted(PeerReply, frozen=True, array_like=True, tag=61):
+    """The reply to `Accept`, sent when the proposal is on disk."""
+
+
+class Outbid(PeerReply, frozen=True, array_like=True, tag=63):
+    """The reply to `Prepare` or `Accept` if the owner has promised this ballot to somebody else."""
+
+    ballot: int
+
+
+class ProposalsReply(PeerReply, frozen=True, array_like=True, tag=62):
+    """The reply to `TakeOver`."""
+
+    highest: int
+    """The highest ballot that the member has promised for any file."""
+
+    proposals: tuple[Proposal, ...] = ()
+    last: bytes = b""
+    """The row up to which the proposals are complete, b"" if there are no more."""

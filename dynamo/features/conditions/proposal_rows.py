@@ -1,0 +1,81 @@
+"""The proposals that this node has accepted, in table `proposals`.
+
+A file has at most one (`dynamo.features.conditions.rules.proposals`). It stays until its decision
+arrives, so the table is nearly empty. The row key is a hash of the bucket id and the file's key.
+The chunks of a proposal are counted like those of a record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from hashlib import blake2b
+
+from dynamo.errors import Corrupt
+from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.chunk_references import update_references
+from dynamo.kernel.wire.row_codec import PROPOSAL
+
+PROPOSALS = "proposals"
+
+
+def row_of(bucket_id: bytes, key: bytes) -> bytes:
+    """Return the row key for a file. `key` may also be that of one of its versions."""
+    return blake2b(bucket_id + key.partition(b"\0")[0], digest_size=16).digest()
+
+
+def has_proposal(view: View, bucket_id: bytes, key: bytes) -> bool:
+    """Return True if there is a proposal for a file, even a corrupt one."""
+    return view.get(PROPOSALS, row_of(bucket_id, key)) is not None
+
+
+def read_proposal(view: View, bucket_id: bytes, key: bytes) -> Proposal | None:
+    """Return the proposal for a file, or None. Raises `Corrupt`."""
+    return read_row(view, row_of(bucket_id, key))
+
+
+def read_row(view: View, row: bytes) -> Proposal | None:
+    """Return the proposal in a row, or None. Raises `Corrupt`."""
+    data = view.get(PROPOSALS, row)
+    return None if data is None else PROPOSAL.decode(row, data)
+
+
+def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, Proposal | None]]:
+    """Yield the rows behind `after` with their proposals, or with None if they are corrupt."""
+    for row, data in view.scan(PROPOSALS, after + b"\0" if after else b""):
+        try:
+            yield row, PROPOSAL.decode(row, data)
+        except Corrupt:
+            yield row, None
+
+
+def put_proposal(
+    txn: Transaction, effects: CommitEffects, old: Proposal | None, new: Proposal
+) -> None:
+    """Replace the proposal for a file, inside a job."""
+    row = row_of(new.bucket_id, new.key)
+    txn.put(PROPOSALS, row, PROPOSAL.encode(row, new))
+    update_references(txn, effects, EMPTY if old is None else old.record, new.record)
+
+
+def close_proposal(
+    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, decided: int
+) -> None:
+    """Delete the proposal for a file unless its ballot is above `decided`, inside a job."""
+    try:
+        proposal = read_proposal(txn, bucket_id, key)
+    except Corrupt:
+        return  # `dynamo.features.conditions.old_proposals` finds the row.
+    if proposal is not None and proposal.ballot <= decided:
+        txn.delete(PROPOSALS, row_of(bucket_id, key))
+        update_references(txn, effects, proposal.record, EMPTY)
+
+
+def delete_corrupt(txn: Transaction) -> None:
+    """Delete all corrupt rows, inside a job. Their chunks stay until references are counted."""
+    for row in [row for row, proposal in walk(txn) if proposal is None]:
+        txn.delete(PROPOSALS, row)
+        accounting.note_lost_record(txn)

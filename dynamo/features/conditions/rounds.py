@@ -1,0 +1,139 @@
+"""One round of Paxos for a file: get promises, have a proposal accepted, and store the decision."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+
+from dynamo.features.conditions.majority import MajorityInquiry
+from dynamo.features.conditions.messages import Accept, Prepare, Promised
+from dynamo.features.conditions.rules.proposals import Proposal, decided_ballot, open_proposal
+from dynamo.features.conditions.write_back import WriteBack
+from dynamo.kernel.coordinator.replication import ReplicaFanOut
+from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.model.record import EMPTY, Context, Record
+from dynamo.kernel.peers.transfer import with_chunks
+from dynamo.kernel.wire.peer_messages import PeerReply, Read, ReadReply
+
+
+class RoundLost(Exception):
+    """An owner has promised `ballot` to another round, or the ring has changed."""
+
+    def __init__(self, ballot: int) -> None:
+        super().__init__(ballot)
+        self.ballot = ballot
+
+
+class Round:
+    """An attempt to decide the next conditional write of a file.
+
+    `blank` has the file and the ballot. `since` is the moment of `GracePeriods` at which the round
+    began, and `until` its deadline. The methods raise `RoundLost`, `QuorumNotMet` and
+    `StorageFull`.
+    """
+
+    def __init__(
+        self,
+        write_back: WriteBack,
+        blank: Proposal,
+        terms: QuorumOptions,
+        since: int,
+        until: float,
+    ) -> None:
+        self._replication = replication = write_back.replication
+        self._preferences, self._pace, self._until = write_back.preferences, write_back.pace, until
+        self.blank, self.terms, self.since = blank, terms, since
+        self.place = (blank.bucket_id, blank.key)
+        self._layout = replication.view.layout
+        self._owners = self._preferences.preference_list(*self.place, terms.copies, True)
+        self._voters: dict[str, PeerReply] = {}
+        """The last replies of the owners. Those that have answered are asked first again."""
+        self.copies: dict[str, Record] = {}
+        """The file's own record on each node that was asked, without content."""
+        self._hinted: dict[str, Record] = {}
+        self.known = EMPTY
+        """The merge of these records."""
+
+    async def prepare(self) -> Proposal | None:
+        """Get the promises of a majority. Return the proposal that must be completed first, if
+        any."""
+        view, op = self._replication.view, Prepare(*self.place, self.blank.ballot)
+        await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
+        accepted = []
+        for name, reply in self._voters.items():
+            assert isinstance(reply, Promised)
+            self.copies[name] = reply.record
+            if reply.proposal is not None:
+                accepted.append(reply.proposal)
+        for name, copy in self._hinted.items():
+            self.copies[name] = self.copies.get(name, EMPTY).merge(copy, latest=True)
+        for copy in self.copies.values():
+            self.known = self.known.merge(copy, latest=True)
+        self.known = self.known.newest()
+        if decided_ballot(self.known) >= self.blank.ballot:
+            raise RoundLost(decided_ballot(self.known))
+        found = open_proposal(self.known, accepted)
+        return found and msgspec.structs.replace(found, ballot=self.blank.ballot)
+
+    def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
+        """Return a promise when the members that keep hints for its owner have answered too."""
+
+        async def read(holders: tuple[str, ...]) -> PeerReply:
+            for name in holders:
+                hinted = await self._replication.view.replica(name).call(Read(*self.place, False))
+                assert isinstance(hinted, ReadReply)
+                self._hinted[name] = hinted.record
+            return reply
+
+        if isinstance(reply, Promised) and reply.awaiting:
+            return Deferred.fromCoroutine(read(reply.awaiting))
+        return reply
+
+    async def decide(self, proposal: Proposal) -> dict[str, Context]:
+        """Have a majority accept a proposal, and then store it.
+
+        Return the nodes that have stored its record, each with its context.
+        """
+        view, op = self._replication.view, Accept(proposal)
+
+        def accept(name: str) -> Deferred[PeerReply]:
+            owner = view.replica(name)
+            if not has_chunks:
+                return owner.call(op)
+            return Deferred.fromCoroutine(with_chunks(view, owner, lambda: owner.call(op)))
+
+        has_chunks = bool(proposal.record.chunk_lists())
+        await self._ask(accept)
+        acks = []
+        for key, record in proposal.decision():
+            spread = self._store(key, record)
+            await spread.answered
+            acks.append(spread.acks)
+        return acks[0]
+
+    async def _ask(self, ask: Callable[[str], Deferred[PeerReply]]) -> None:
+        """Get the votes of a majority of the owners that the round began with."""
+        replication = self._replication
+        if replication.view.layout != self._layout:
+            raise RoundLost(0)
+        votes = MajorityInquiry(
+            replication, self._pace, ask, self._owners, self.since, first=self._voters
+        )
+        await votes.run("write", self._until)
+        if votes.outbid is not None:
+            raise RoundLost(votes.outbid.ballot)
+        self._voters = dict(votes.answers)
+
+    def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
+        """Send a record to its present owners, of which a majority must store it."""
+        place, terms = (self.blank.bucket_id, key), self.terms
+        preference = self._preferences.preference_list(*place, terms.copies, True)
+        most = max(needed for _, needed in preference.majorities.groups)
+        if terms.w < most:  # The ring has grown since the request began.
+            terms = attrs.evolve(terms, w=most)
+        spread = ReplicaFanOut(self._replication, place, terms, preference, self.since)
+        spread.start(record)
+        return spread

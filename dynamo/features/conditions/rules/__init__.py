@@ -1,0 +1,1 @@
+"""The rules of conditional writes, without I/O."""

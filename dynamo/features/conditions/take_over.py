@@ -1,0 +1,153 @@
+"""Copies the votes on conditional writes to a node that has lost its own, or that is a new owner.
+
+A proposal is decided when a majority of the owners has accepted it. If one of them loses its disk,
+or the ring changes, a later majority could miss it. So before a node compares its records with a
+member, it copies that member's proposals. In this order it misses no decision: one that is no
+proposal any more is a record by then.
+
+All sources promise one ballot for all files, above any that one of them has promised before. So
+what was not decided yet can no longer be decided with a lost vote.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
+from typing import Any, NoReturn, TypeVar
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import (
+    DynamoError,
+    MissingChunks,
+    NoSuchBucket,
+    PeerBroke,
+    PeerRefused,
+    PeerUnreachable,
+)
+from dynamo.features.conditions.acceptor import Acceptor
+from dynamo.features.conditions.messages import ProposalsReply, TakeOver
+from dynamo.features.conditions.rules.ballots import AHEAD
+from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.peers.transfer import with_chunks
+from dynamo.kernel.wire.control_messages import PeerReply
+from dynamo.log import make_logger
+
+PATIENCE_S = 2.0
+"""Seconds for which a member may be silent about its highest ballot. The others go on then."""
+
+NO_BALLOTS = -1
+"""Stands for the highest ballot of a member whose release has no conditional writes."""
+
+T = TypeVar("T")
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class ProposalTakeOver:
+    """The members whose votes this node has copied for one recovery, or one change of the ring."""
+
+    view: ClusterView
+    acceptor: Acceptor
+    copies_of: Callable[[bytes], int]
+    """Returns how many owners a key has, for the id of its bucket."""
+
+    clock: IReactorTime
+    wall_ms: Callable[[], int]
+    sources: set[str] = attrs.field(factory=set)
+
+    def begin_anew(self) -> None:
+        """Forget all sources, also those that are being asked now."""
+        self.sources = set()
+
+    async def take(self, names: Iterable[str]) -> dict[str, DynamoError]:
+        """Copy the votes of those members that are not among the `sources` yet.
+
+        Return the error of each one that failed.
+        """
+        sources, wanted = self.sources, set(names)
+        if wanted <= sources:
+            return {}
+        # Earlier sources are asked again, because they too must promise the new ballot.
+        asked = sorted(wanted | {name for name in sources if self.view.is_healthy(name)})
+        highest, failed = await _ask_each(asked, self._highest_of)
+        ballot = max(highest.values(), default=0)
+        if ballot > 0:
+            # Ballots rise with the time, and one may still be on its way to the sources.
+            ballot = max(ballot, self.wall_ms() << LOGICAL_BITS) + AHEAD
+            await self.acceptor.promise_all(ballot)
+            using = [name for name, number in highest.items() if number != NO_BALLOTS]
+            failed |= (await _ask_each(using, lambda name: self._copy(name, ballot)))[1]
+        sources.update(name for name in asked if name not in failed)
+        return {name: error for name, error in failed.items() if name not in sources}
+
+    async def _highest_of(self, name: str) -> int:
+        """Return the highest ballot that a member has promised."""
+        asked = self.view.replica(name).call(TakeOver(0))
+        asked.addTimeout(PATIENCE_S, self.clock, partial(_silent, name))
+        try:
+            return _proposals(name, await asked).highest
+        except PeerRefused:
+            return NO_BALLOTS
+
+    async def _copy(self, name: str, ballot: int) -> None:
+        """Have a member promise the ballot, and store its proposals for files that this node
+        owns."""
+        grace, after = self.acceptor.records.grace, b""
+        while True:
+            since = grace.enter()
+            try:
+                reply = _proposals(
+                    name, await self.view.replica(name).call(TakeOver(ballot, after))
+                )
+                for proposal in filter(self._is_owned, reply.proposals):
+                    await self._store(proposal)
+            finally:
+                grace.leave(since)
+            if reply.last <= after:
+                return
+            after = reply.last
+
+    def _is_owned(self, proposal: Proposal) -> bool:
+        view, copies = self.view, self.copies_of(proposal.bucket_id)
+        partition = view.ring.partition(proposal.bucket_id, proposal.key)
+        rings = [ring for ring in (view.ring, view.second_ring) if ring is not None]
+        return any(view.name in ring.owners(partition, copies) for ring in rings)
+
+    async def _store(self, proposal: Proposal) -> None:
+        here = self.view.replica(self.view.name)
+        try:
+            await with_chunks(self.view, here, lambda: self.acceptor.store(proposal))
+        except (MissingChunks, NoSuchBucket) as error:
+            log.debug("A proposal is left out, because nobody can complete it: {why}", why=error)
+
+
+async def _ask_each(
+    names: Sequence[str], ask: Callable[[str], Coroutine[Any, Any, T]]
+) -> tuple[dict[str, T], dict[str, DynamoError]]:
+    """Ask all members at once. Return the results and the errors, each by name."""
+    calls = [Deferred.fromCoroutine(ask(name)) for name in names]
+    outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
+    results, errors = {}, {}
+    for name, (ok, outcome) in zip(names, outcomes, strict=True):
+        if ok:
+            results[name] = outcome
+        elif outcome.check(DynamoError):
+            errors[name] = outcome.value
+        else:
+            outcome.raiseException()
+    return results, errors
+
+
+def _proposals(name: str, reply: PeerReply) -> ProposalsReply:
+    if not isinstance(reply, ProposalsReply):
+        raise PeerBroke(name, "did not answer with its proposals")
+    return reply
+
+
+def _silent(name: str, result: object, seconds: float) -> NoReturn:
+    raise PeerUnreachable(name, f"said nothing for {seconds:g} s")

@@ -1,0 +1,118 @@
+"""Brings a record to a majority of its owners before a client learns of it.
+
+While a write is under way, or after it has failed, only some owners have its version. If one read
+showed it and the next one did not, no order of the requests would explain both. So a read first
+writes back what too few owners have (Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
+Message-Passing Systems", 1995). If all answers are equal, this costs nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping, Sequence
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.features.conditions.majority import MajorityInquiry
+from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.reads import fetch_contents
+from dynamo.kernel.coordinator.replication import ReplicationContext
+from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.peers.transfer import deliver_record
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.ring.preference_list import PreferenceList
+from dynamo.kernel.wire.peer_messages import Merge, PeerReply, Read, ReadReply
+
+SETTLED_MS = 60_000
+"""Age from which a large file is not written back to a second ring, in milliseconds. Its write has
+ended long ago, so the change of the ring brings it there, and a read need not wait for the copy."""
+
+
+@attrs.define(eq=False)
+class WriteBack:
+    """The part of a node that makes sure that a majority has what a request has seen."""
+
+    replication: ReplicationContext
+    preferences: PreferenceCache
+    wall_ms: Callable[[], int]
+    pace: TimeoutQueue
+    """Its time-outs say when the next owner is asked as well."""
+
+    async def confirm(
+        self,
+        place: tuple[bytes, bytes],
+        record: Record,
+        copies: Mapping[str, Record],
+        terms: QuorumOptions,
+        since: int,
+    ) -> tuple[str, ...]:
+        """Return when a majority of each ring knows all that `record` does.
+
+        `place` is its bucket id and key. `record` is the merge of `copies`, which are the records
+        of some nodes. The result names the nodes that it was sent to. Raises `QuorumNotMet`.
+        """
+        if not record.has_history() or any(version.is_settled for version in record.versions):
+            return ()  # No owner has anything older.
+        view, until = self.replication.view, self.pace.clock.seconds() + terms.timeout
+        owners = self._owners(place, record, terms)
+        latest = terms.keeps_latest
+        having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
+        if owners.majorities.is_met(set(having)):
+            return ()
+        having += await self._find_copies(place, record, owners, copies, having, latest)
+        if owners.majorities.is_met(set(having)):
+            return ()
+        whole = await fetch_contents(view, self.pace, place, record, copies, terms)
+        merge = Merge(*place, whole, latest)
+
+        def send(name: str) -> Deferred[object]:
+            return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
+
+        sent = MajorityInquiry(self.replication, self.pace, send, owners, since, done=having)
+        await sent.run("read", until)
+        return tuple(sent.answers)
+
+    def _owners(
+        self, place: tuple[bytes, bytes], record: Record, terms: QuorumOptions
+    ) -> PreferenceList:
+        """Return the owners in the rings that must have a record."""
+        owners = self.preferences.preference_list(*place, terms.copies, True)
+        if owners.second_ring is None or all(v.size <= INLINE_MAX for v in record.versions):
+            return owners
+        is_old = wall_ms_of(record.newest_stamp()) < self.wall_ms() - SETTLED_MS
+        return attrs.evolve(owners, second_ring=None) if is_old else owners
+
+    async def _find_copies(
+        self,
+        place: tuple[bytes, bytes],
+        record: Record,
+        owners: PreferenceList,
+        asked: Container[str],
+        having: Sequence[str],
+        latest: bool,
+    ) -> list[str]:
+        """Return owners that were not asked yet and have the record. To ask is cheaper than to send
+        it, and also works if their disks are full."""
+        view, poll = self.replication.view, Poll[str, PeerReply](self.replication.clock)
+
+        def found() -> list[str]:
+            replies = poll.answers.items()
+            return [
+                n
+                for n, r in replies
+                if isinstance(r, ReadReply) and _has_all(r.record, record, latest)
+            ]
+
+        for name in owners.all_owners:
+            if name not in asked and view.is_healthy(name):
+                poll.ask(name, view.replica(name).call(Read(*place, False)))
+        await poll.wait(ASK_NEXT_AFTER_S, lambda: owners.majorities.is_met({*having, *found()}))
+        return found()
+
+
+def _has_all(copy: Record, record: Record, latest: bool) -> bool:
+    return copy.has_same_versions(record) or copy.covers(record, latest=latest)

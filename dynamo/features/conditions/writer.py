@@ -1,0 +1,357 @@
+"""Writes that happen only if a condition holds for the current version of their file.
+
+A request runs rounds (`dynamo.features.conditions.rounds`) until its fate is certain. Each
+round first completes what an earlier one may have decided. Then it finds the request stored or
+refused already, or it tests the condition and proposes the outcome. A node runs one round at a time
+for each file. docs/internals/conditional-writes.md says why the answers are exact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from random import Random
+from typing import TypeVar
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.task import deferLater
+
+from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, PreconditionFailed
+from dynamo.features.conditions.rounds import Round, RoundLost
+from dynamo.features.conditions.rules import proposals
+from dynamo.features.conditions.rules.ballots import BallotClock
+from dynamo.features.conditions.rules.conditions import Condition, Guard, Refusal, earlier_refusal
+from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.features.conditions.write_back import WriteBack
+from dynamo.features.versioning.reader import FileVersions
+from dynamo.features.versioning.rules.file_versions import (
+    FileVersion,
+    make_delete_marker,
+    versioning_of,
+)
+from dynamo.kernel.coordinator.requests import Attempt, QuorumOptions, WriteResult, require_client
+from dynamo.kernel.coordinator.writes import WriteCoordinator
+from dynamo.kernel.model import isolated_writes
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.record import (
+    REPLACED_IF_DECIDED_MAX,
+    REPLACED_MAX,
+    Context,
+    Record,
+    Version,
+    make_draft,
+)
+from dynamo.kernel.peers.key_locks import KeyLocks
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
+
+PAUSE_S = (0.002, 0.1)
+"""Shortest and longest pause after a lost round. The pause is random, and doubles each time."""
+
+EARLIER_TRY_MS = 60_000
+"""Time before a client's retry in which its first try is taken to have run, in milliseconds."""
+
+T = TypeVar("T")
+
+
+@attrs.frozen(kw_only=True)
+class ConditionalOrder:
+    """A client's write or delete with a condition."""
+
+    settings: Callable[[], tuple[Bucket, QuorumOptions]]
+    """Returns the present state of the bucket, and the options of a write to it."""
+
+    key: str
+    condition: Condition
+    attempt: Attempt
+    left: Callable[[], bool]
+
+    @property
+    def write(self) -> bytes:
+        """Return the id that all tries of the request share."""
+        return self.attempt.write
+
+    @property
+    def may_be_repeated(self) -> bool:
+        """Return True if another try of the request may have made a proposal."""
+        return not self.attempt.first
+
+
+@attrs.define
+class _Request:
+    """An order in progress."""
+
+    order: ConditionalOrder
+    draft: Version | None
+    """None for a delete."""
+
+    began: int
+    """A stamp that is lower than that of any version which a try of the request has made."""
+
+    has_proposed: bool = False
+
+
+@attrs.define(eq=False)
+class ConditionalWriter:
+    """The part of a node that carries out conditional writes for its clients."""
+
+    writer: WriteCoordinator
+    versions: FileVersions
+    write_back: WriteBack
+    rng: Random
+    _ballots: BallotClock = attrs.field(factory=BallotClock)
+    _turns: KeyLocks = attrs.field(factory=KeyLocks)
+
+    def is_offered(self, terms: QuorumOptions) -> bool:
+        """Return True if a write with these options can have a condition."""
+        protocol = self.writer.replication.view.protocol
+        return terms.is_exact and protocol.all_speak(CONDITIONAL_WRITES)
+
+    async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
+        """Refuse an order before its body is read, if that is possible and saves much.
+
+        Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
+        """
+        bucket, terms = order.settings()
+        if not terms.is_exact:
+            raise NotOffered(
+                "Conditional writes need a bucket with conflicts: latest and quorum: strict, and a "
+                "majority of its copies for w. Buckets that are made through S3 have that. Change "
+                "these settings, and do not weaken them in the request."
+            )
+        protocol = self.writer.replication.view.protocol
+        if not protocol.all_speak(CONDITIONAL_WRITES):
+            older = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
+            raise NotOffered(
+                f"Conditional writes need release 0.2 or later on all nodes. Upgrade {older}."
+            )
+        if is_large:
+            await self._refuse_by_read(order, bucket, terms)
+
+    async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
+        """Store `draft`, or delete the file, if the condition holds.
+
+        Raises `PreconditionFailed` or `NoSuchFile` if it is certain that the request never takes
+        effect. After other errors, it may.
+        """
+        writer, (bucket, terms) = self.writer, order.settings()
+        earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
+        request = _Request(order, draft, writer.hybrid.tick(writer.wall_ms()) - earlier)
+        place, until = (
+            (bucket.bucket_id, order.key.encode()),
+            writer.clock.seconds() + terms.timeout,
+        )
+        await writer.replication.view.protocol.raise_oldest(CONDITIONAL_WRITES)
+        async with self._turns.of(place):
+            require_client(order.left)
+            if writer.clock.seconds() < until and self._fails_here(order, bucket):
+                await self._refuse_by_read(order, bucket, terms)
+            return await self._run(place, terms, until, lambda one: self._go_on(request, one))
+
+    async def close(self, proposal: Proposal, terms: QuorumOptions) -> int:
+        """Complete or close all proposals for a file. Return the ballot of that decision."""
+
+        async def decide_nothing(one: Round) -> int:
+            await self._confirm(one)
+            await one.decide(one.blank)
+            return one.blank.ballot
+
+        place = (proposal.bucket_id, proposal.key)
+        self._ballots.observe(self.writer.wall_ms(), proposal.ballot)
+        async with self._turns.of(place):
+            until = self.writer.clock.seconds() + terms.timeout
+            return await self._run(place, terms, until, decide_nothing)
+
+    async def _run(
+        self,
+        place: tuple[bytes, bytes],
+        terms: QuorumOptions,
+        until: float,
+        go_on: Callable[[Round], Awaitable[T]],
+    ) -> T:
+        """Return the result of `go_on` for the first round that finds no proposal open and is not
+        lost."""
+        writer, grace, losses = self.writer, self.writer.replication.grace, 0
+        while writer.clock.seconds() < until:
+            blank = Proposal(*place, self._ballots.next(writer.wall_ms()))
+            since = grace.enter()
+            try:
+                one = Round(self.write_back, blank, terms, since, until)
+                unfinished = await one.prepare()
+                if unfinished is None:
+                    return await go_on(one)
+                await one.decide(unfinished)
+                continue
+            except RoundLost as lost:
+                self._ballots.observe(writer.wall_ms(), lost.ballot)
+            finally:
+                grace.leave(since)
+            losses += 1
+            longest = min(PAUSE_S[0] * 2 ** (losses + 1), PAUSE_S[1])
+            await deferLater(writer.clock, self.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
+        raise NotReady("Too many clients write this file at the same time. Try again.")
+
+    def _remembered(self) -> int:
+        """Return how many replaced conditional writes of a file all members remember."""
+        is_new = self.writer.replication.view.protocol.all_speak(HOSTS_AND_FEEDS)
+        return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
+
+    async def _go_on(self, request: _Request, one: Round) -> WriteResult:
+        """End a request in a round that a majority has promised."""
+        order, known = request.order, one.known
+        bucket, terms = order.settings()
+        if not terms.is_exact or terms.copies != one.terms.copies:
+            raise NotReady("The settings of the bucket have changed during this write. Try again.")
+        if known.has_write(request.order.write):
+            return await self._earlier_answer(request, bucket, one)
+        refusal = earlier_refusal(known, request.order.write)
+        if refusal is not None:
+            await self._confirm(one)
+            raise _error(refusal, bucket, order)
+        may_have_proposal = request.has_proposed or order.may_be_repeated
+        if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
+            raise NotReady(
+                "The file was written so often since this request began that nobody knows if the "
+                "request was among these writes. Read the file before you write it again."
+            )
+        newest = None
+        if versioning_of(bucket.properties):
+            # The new version has a record of its own, and so it does not carry this one along.
+            await self._confirm(one)
+            newest = await self._newest(bucket, order.key, terms)
+            current = _current(newest)
+        else:
+            current = next(iter(known.siblings()), None)
+        refusal = order.condition(current)
+        if refusal is None:
+            return await self._propose(request, bucket, one, newest)
+        await self._confirm(one)
+        if may_have_proposal:
+            stamp = self.writer.hybrid.tick(self.writer.wall_ms(), after=known.newest_stamp())
+            await one.decide(
+                proposals.propose_refusal(one.blank, request.order.write, refusal, stamp)
+            )
+        raise _error(refusal, bucket, order)
+
+    async def _propose(
+        self, request: _Request, bucket: Bucket, one: Round, newest: FileVersion | None
+    ) -> WriteResult:
+        """Propose the version of a request whose condition holds."""
+        writer, known, versioning = self.writer, one.known, versioning_of(bucket.properties)
+        if versioning != "Enabled" and not proposals.has_place(known):
+            raise NotReady(
+                "The file was deleted while its bucket kept siblings. It takes conditional writes "
+                "when all members have forgotten it, which needs all of them up. Try again later."
+            )
+        draft = request.draft
+        if draft is None:
+            draft = make_delete_marker(request.order.write)
+            if not versioning:
+                draft = make_draft(write=request.order.write, size=0, etag="", deleted=True)
+        if bucket.bucket_id in writer.doubtful_buckets:
+            draft = isolated_writes.mark(draft)
+        after = known.newest_stamp()
+        if newest is not None:
+            after = max(after, newest.stamp, newest.version.stamp)
+        stamp = writer.hybrid.tick(writer.wall_ms(), after=after)
+        proposal = proposals.propose_version(one.blank, draft, stamp, known, versioning, newest)
+        require_client(request.order.left)
+        if not (request.has_proposed or request.order.may_be_repeated):
+            request.began = stamp - 1
+        request.has_proposed = True
+        acks = await one.decide(proposal)
+        return self._result(request, proposal.record, acks, proposal.version_id)
+
+    async def _earlier_answer(self, request: _Request, bucket: Bucket, one: Round) -> WriteResult:
+        """Return the answer to a request that another round has stored."""
+        await self._confirm(one)
+        record, version_id = one.known, ""
+        if versioning_of(bucket.properties):
+            terms = self._for_reads(one.terms)
+            _, tries = await self.versions.tries(
+                bucket.bucket_id, terms, request.order.key, request.order.write
+            )
+            version_id, record = tries[0] if tries else ("", record)
+        acks = {name: copy.context for name, copy in one.copies.items()}
+        return replace(self._result(request, record, acks, version_id), is_repeated=True)
+
+    def _result(
+        self, request: _Request, record: Record, acks: Mapping[str, Context], version_id: str
+    ) -> WriteResult:
+        """Return the answer for the client, even if its version was replaced since."""
+        made = record.version_of(request.order.write)
+        if request.draft is None:
+            made = None
+        elif made is None or made.deleted:
+            stamp = record.replaced.get(request.order.write, request.began)
+            made = request.draft.named(proposals.ACTOR, 0, stamp).strip()
+        return WriteResult(
+            coordinator=self.writer.replication.view.name,
+            clocks=acks,
+            replicas=tuple(acks),
+            context=record.context,
+            version=made,
+            version_id=version_id,
+        )
+
+    async def _confirm(self, one: Round) -> None:
+        """Return when a majority has the record that the round has found."""
+        await self.write_back.confirm(one.place, one.known, one.copies, one.terms, one.since)
+
+    # Refusing by a read. That disturbs no round of another node.
+
+    def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
+        """Return True if the condition does not hold for this node's copy of the file."""
+        records, place = self.writer.replication.records, (bucket.bucket_id, order.key.encode())
+        if versioning_of(bucket.properties):
+            return True  # The file's own record does not tell, so a read has to.
+        try:
+            mine = records.read_if_loaded(*place)
+        except Corrupt:
+            return False
+        return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None
+
+    async def _refuse_by_read(
+        self, order: ConditionalOrder, bucket: Bucket, terms: QuorumOptions
+    ) -> None:
+        """Raise the error for an order if a read shows that its condition does not hold."""
+        if order.may_be_repeated:
+            return
+        if versioning_of(bucket.properties):
+            refusal = order.condition(_current(await self._newest(bucket, order.key, terms)))
+        else:
+            place, grace = (bucket.bucket_id, order.key.encode()), self.writer.replication.grace
+            since = grace.enter()
+            try:
+                found = await self.writer.reader.read(*place, self._for_reads(terms), False)
+                refusal = order.condition(next(iter(found.record.siblings()), None))
+                if refusal is not None:
+                    await self.write_back.confirm(place, found.record, found.records, terms, since)
+            finally:
+                grace.leave(since)
+        if refusal is not None:
+            raise _error(refusal, bucket, order)
+
+    async def _newest(self, bucket: Bucket, key: str, terms: QuorumOptions) -> FileVersion | None:
+        return (await self.versions.newest(bucket, self._for_reads(terms), key))[0]
+
+    def _for_reads(self, terms: QuorumOptions) -> QuorumOptions:
+        """Return the options of a write as those for a read of a majority."""
+        n = min(terms.copies, len(self.writer.replication.view.ring.hosts))
+        return attrs.evolve(terms, n=n, kept=n, r=majority(n))
+
+
+def _current(newest: FileVersion | None) -> Version | None:
+    return None if newest is None or newest.is_delete_marker else newest.version
+
+
+def _error(refusal: Refusal, bucket: Bucket, order: ConditionalOrder) -> Exception:
+    if isinstance(order.condition, Guard):
+        return order.condition.error()
+    if refusal == "missing":
+        return NoSuchFile(bucket.name, order.key)
+    return PreconditionFailed(
+        "The file is not as the request's condition expects, so nothing was changed. Read the "
+        "file, and decide again."
+    )

@@ -1,0 +1,1 @@
+"""The console: the web pages for people, which every node serves."""

@@ -1,0 +1,196 @@
+"""The console: the web pages for people, which every node serves.
+
+The pages are the plain files of `dynamo/features/console/static`. They use the documented `/v1` API
+and nothing else. Browsers get the scripts joined (`dynamo.features.console.scripts`), and all files
+compressed.
+"""
+
+from __future__ import annotations
+
+import gzip
+from collections.abc import Iterable, Mapping
+from functools import cache
+from importlib import resources
+from importlib.resources.abc import Traversable
+
+import attrs
+import msgspec
+from blake3 import blake3
+from msgspec import UNSET, UnsetType
+
+from dynamo.features.console.scripts import join_scripts
+from dynamo.http.errors import JSON, Answer, NoSuchRoute, NotForS3, json_answer
+from dynamo.http.openapi.operation import Returned, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
+
+LINKS = (
+    "/openapi.json",
+    "/v1/problems",
+    "/v1/cluster",
+    "/v1/ring",
+    "/v1/buckets",
+    "/v1/background",
+    "/v1/repair",
+    "/readyz",
+    "/metrics",
+)
+TYPES = {
+    "html": b"text/html; charset=utf-8",
+    "css": b"text/css; charset=utf-8",
+    "js": b"text/javascript; charset=utf-8",
+    "svg": b"image/svg+xml",
+}
+DOCUMENTS = (".html", ".svg")
+"""Endings of files that a browser can show alone, so that they need a policy."""
+
+POLICY = (
+    b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; "
+    b"media-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
+    b"frame-ancestors 'none'"
+)
+
+
+class _Greeting(msgspec.Struct, kw_only=True):
+    """Where to begin. Only a client with a credential is told names."""
+
+    service: str = "dynamo"
+    node: str | UnsetType = UNSET
+    cluster: str | UnsetType = UNSET
+    openapi: str = "/openapi.json"
+    """The description of all routes, for programs."""
+
+    reference: str = "/#/api"
+    """The same as a page, for a browser."""
+
+    links: tuple[str, ...] = LINKS
+
+
+_HTML = "text/html"
+_VARIES = (b"Vary", b"Accept")
+_FILES = {kind.decode().partition(";")[0]: str for kind in TYPES.values()}
+
+
+@attrs.define(eq=False)
+class ConsoleApi:
+    """The routes `/`, `/v1` and `/console/`."""
+
+    name: str
+    """The node's name."""
+
+    cluster: str
+    """The cluster's name."""
+
+    def __attrs_post_init__(self) -> None:
+        read_files()  # An upgrade may replace the files while this node still runs.
+
+    app = ApiRoutes()
+
+    @app.route("/", methods=["GET"])
+    @describe(
+        "Node",
+        answers={
+            200: Returned({JSON.decode(): _Greeting, _HTML: str}, "Links, or the console."),
+            304: UNCHANGED,
+        },
+    )
+    def get_front_page(self, request: Request) -> Answer:
+        """Get links to begin with. A browser gets the console."""
+        if request.is_signed_for_s3:
+            raise NotForS3
+        if _HTML in (request.header(b"accept") or ""):
+            return self._unless_known(request, "index.html")
+        return self._greet(request)
+
+    @app.route("/v1", methods=["GET"])
+    @describe(
+        "Node",
+        answers={
+            200: _Greeting,
+            303: Returned(None, "A browser is sent to the reference.", {"Location": str}),
+        },
+    )
+    def get_links(self, request: Request) -> Answer:
+        """Get links to begin with. A browser gets the reference."""
+        if _HTML in (request.header(b"accept") or ""):
+            return Answer(303, [(b"Location", _Greeting().reference.encode()), _VARIES])
+        return self._greet(request)
+
+    def _greet(self, request: Request) -> Answer:
+        is_known = request.access.kind != "nobody"
+        content = _Greeting(node=self.name, cluster=self.cluster) if is_known else _Greeting()
+        return json_answer(content, headers=[_VARIES])
+
+    @app.route("/console/<rest:file>", methods=["GET"])
+    @describe(
+        "Node",
+        path={"file": about(str, "Its name, such as `style.css`.")},
+        headers=UNLESS_KNOWN,
+        answers={200: Returned(_FILES, "The file.", VERSION_TAG), 304: UNCHANGED},
+        errors=(NoSuchRoute,),
+    )
+    def get_console_file(self, request: Request, file: str) -> Answer:
+        """Get a file of the console."""
+        if file not in load_files():
+            raise NoSuchRoute(f"The console has no file {file!r}.")
+        return self._unless_known(request, file)
+
+    def _unless_known(self, request: Request, file: str) -> Answer:
+        """Return a file, or status 304 if the browser has it already."""
+        is_packed = "gzip" in (request.header(b"accept-encoding") or "")
+        answer = _packed(file) if is_packed else load_files()[file]
+        etag = dict(answer.headers)[b"ETag"].decode()
+        if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) == "serve":
+            return answer
+        return Answer(304, [h for h in answer.headers if h[0] != b"Content-Type"])
+
+
+@cache
+def read_files() -> Mapping[str, bytes]:
+    """Return the content of all files of the console by path. All nodes of a process share it."""
+    return dict(_read(resources.files("dynamo.features.console") / "static", ""))
+
+
+@cache
+def load_files() -> dict[str, Answer]:
+    """Return the responses for all files of the console by path."""
+    files = dict(read_files())
+    scripts = {name: content.decode() for name, content in files.items() if name.endswith(".js")}
+    files |= {name: text.encode() for name, text in join_scripts(scripts).items()}
+    return {name: _answer(name, content) for name, content in files.items()}
+
+
+def _read(folder: Traversable, prefix: str) -> Iterable[tuple[str, bytes]]:
+    """Yield the path and the content of each file in a folder and the folders below it."""
+    for entry in folder.iterdir():
+        if entry.is_dir():
+            yield from _read(entry, f"{prefix}{entry.name}/")
+        elif entry.name.rpartition(".")[2] in TYPES:
+            yield prefix + entry.name, entry.read_bytes()
+
+
+def _answer(name: str, content: bytes) -> Answer:
+    headers = [
+        (b"Content-Type", TYPES[name.rpartition(".")[2]]),
+        (b"ETag", b'"%s"' % blake3(content).hexdigest(16).encode()),
+        (b"Cache-Control", b"no-cache"),
+        (b"X-Content-Type-Options", b"nosniff"),
+        (b"Vary", b"Accept, Accept-Encoding"),
+    ]
+    if name.endswith(DOCUMENTS):
+        headers += [(b"Content-Security-Policy", POLICY), (b"Referrer-Policy", b"no-referrer")]
+    return Answer(200, headers, content)
+
+
+@cache
+def _packed(file: str) -> Answer:
+    """Return the response for a file with its body compressed. Other bytes need another ETag.
+
+    Most nodes never show the console, so a file is compressed when a browser first asks for it.
+    """
+    answer = load_files()[file]
+    headers = [(n, v[:-1] + b'-gzip"' if n == b"ETag" else v) for n, v in answer.headers]
+    body = gzip.compress(answer.body, mtime=0)
+    return Answer(answer.status, [*headers, (b"Content-Encoding", b"gzip")], body)

@@ -1,0 +1,68 @@
+"""The state of webhooks and copies: what is sent where, how far behind, and what has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+import attrs
+import msgspec
+
+from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.versioning.api import bucket_name
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.ops.metrics.counters import Gauge
+
+_LABELS = ("kind", "target")
+
+
+class _Deliveries(msgspec.Struct):
+    """The state of each webhook and mirror."""
+
+    deliveries: list[DeliveryStatus]
+
+
+@attrs.define(eq=False)
+class DeliveriesApi:
+    """The routes that end in `/deliveries`."""
+
+    coordinator: Coordinator
+    deliveries: DeliveryService
+
+    app = ApiRoutes()
+
+    @app.route("/v1/deliveries", methods=["GET"])
+    @describe("Changes", answers={200: _Deliveries})
+    async def list_all_deliveries(self, request: Request) -> Answer:
+        """Get the state of the webhooks and mirrors of all buckets."""
+        await self.coordinator.list_buckets()  # A node that has not joined would tell of none.
+        return json_answer(_Deliveries(await self.deliveries.describe()))
+
+    @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
+    @describe("Changes", answers={200: _Deliveries})
+    async def list_deliveries(self, request: Request, bucket: str) -> Answer:
+        """Get the state of the webhooks and mirrors of a bucket."""
+        found = await self.coordinator.find_bucket(bucket_name(bucket))
+        return json_answer(_Deliveries(await self.deliveries.describe(found.name)))
+
+
+def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
+    """Yield the metrics of the deliveries that this member runs, by target."""
+    own: dict[tuple[str, str], list[DeliveryStatus]] = {target: [] for target in deliveries.turns}
+    for status in deliveries.describe_own():
+        own[status.kind, status.target].append(status)
+
+    def gauge(name: str, join: Callable[[Iterable[float]], float], field: str) -> Gauge:
+        values = {at: join([0, *(getattr(x, field) for x in found)]) for at, found in own.items()}
+        return Gauge(name, values, _LABELS)
+
+    turns = deliveries.turns.items()
+    yield Gauge("delivered_changes", {at: x.sent for at, x in turns}, _LABELS, counter=True)
+    yield Gauge("delivery_failures", {at: x.failed for at, x in turns}, _LABELS, counter=True)
+    yield gauge("delivery_waiting_changes", sum, "waiting")
+    yield gauge("delivery_refused_files", sum, "refused")
+    yield gauge("delivery_behind_seconds", max, "behind_s")

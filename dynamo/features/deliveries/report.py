@@ -1,0 +1,100 @@
+"""The table of what is sent where, from the answer of `GET /v1/deliveries`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from dynamo.client.terminal import print_table, print_text
+from dynamo.client.words import MISSING, names, number, plural, span
+
+Json = Mapping[str, Any]
+
+ROWS_MAX = 10
+"""Deliveries that are listed unless all are wanted."""
+
+HEAD = ("BUCKET", "GOES TO", "STATE", "WAITING", "BEHIND", "SENT")
+NOUNS = {"webhook": "webhook", "copy": "mirror"}
+
+_STATES = {
+    "failing": "fails",
+    "unserved": "is not sent",
+    "unknown": "not known",
+    "sending": "sends",
+    "current": "up to date",
+}
+"""The words for each state, those that need somebody first."""
+
+
+def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool = False) -> None:
+    """Print a table of deliveries, and below it what fails. `now` is the time of the node."""
+    ordered = sorted(deliveries, key=_need)
+    shown = ordered if everything else ordered[:ROWS_MAX]
+    if shown:
+        print_table(HEAD, [_row(each, now) for each in shown], right="WAITING BEHIND SENT")
+    if more := len(ordered) - len(shown):
+        print_text(f"{number(more)} more {'is' if more == 1 else 'are'} not listed (--all does).")
+    for sentence in dict.fromkeys(text for each in shown for text in _failures(each)):
+        print_text(sentence)
+
+
+def _need(delivery: Json) -> tuple[int, bool, str, str]:
+    states = list(_STATES)
+    rank = states.index(delivery["state"]) if delivery["state"] in states else 0
+    return rank, not delivery["refused"], delivery["bucket"], delivery["target"]
+
+
+def _target(delivery: Json) -> str:
+    noun = NOUNS.get(delivery["kind"], delivery["kind"])
+    return f"{noun} {delivery['title'] or delivery['target']}"
+
+
+def _row(delivery: Json, now: float) -> tuple[str, ...]:
+    state = _STATES.get(delivery["state"]) or str(delivery["state"])
+    if delivery.get("held") and not delivery["failing_since_ms"]:
+        state = "stopped" if delivery["is_stopped"] else "holds files"
+    elif delivery["state"] == "sending" and has_only_refused(delivery):
+        state = "lacks files"
+    elif delivery["failing_since_ms"]:
+        state += f" for {span(now - delivery['failing_since_ms'] / 1000)}"
+    is_known = delivery["state"] not in ("unknown", "unserved")
+    waiting = number(delivery["waiting"]) + "+" * delivery["has_more"]
+    return (
+        delivery["bucket"],
+        _target(delivery),
+        state,
+        waiting if delivery["waiting"] else MISSING,
+        span(delivery["behind_s"]) if delivery["behind_s"] >= 1 else MISSING,
+        number(delivery["sent"]) if is_known else MISSING,
+    )
+
+
+def has_only_refused(delivery: Json) -> bool:
+    """Return True if some files wait, and all of them are refused."""
+    return 0 < delivery["waiting"] <= delivery["refused"] and not delivery["has_more"]
+
+
+def name_refused(delivery: Json) -> tuple[str, str]:
+    """Return the number of the refused files in words, and some of their names."""
+    count = "more than " * delivery.get("has_more_refused", False)
+    count += plural(delivery["refused"], "file")
+    keys = delivery["refused_keys"]
+    are_all = delivery["refused"] <= len(keys)
+    return count, names(keys) if are_all else f"{', '.join(keys)} and others"
+
+
+def _failures(delivery: Json) -> Iterator[str]:
+    if delivery.get("held"):
+        # Unless something else fails, the node's sentence has the files and both ways out.
+        short = f"It holds {plural(delivery['held'], 'file')}. `dynamo doctor` says what to do."
+        why = short if delivery["failing_since_ms"] else delivery["last_error"]
+        yield f"The {_target(delivery)} waits for you. {why}"
+    if delivery["failing_since_ms"]:
+        verb = "waits" if delivery["is_unreadable"] else "fails"
+        yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
+    if delivery["refused"]:
+        count, examples = name_refused(delivery)
+        yield f"The {_target(delivery)} refuses {count} of {delivery['bucket']}: {examples}."
+    if lacking := delivery.get("omissions"):
+        bucket = delivery["bucket"]
+        yield f"Some copies of {bucket} in the {_target(delivery)} lack {names(lacking)}."

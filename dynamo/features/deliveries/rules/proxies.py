@@ -1,0 +1,98 @@
+"""Which proxy leads to a target, by the variables `http_proxy`, `https_proxy` and `no_proxy`."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping
+from ipaddress import ip_network
+from typing import NamedTuple
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+
+from dynamo.features.deliveries.rules.addresses import TargetUrl, parse_url, read_ip
+
+
+class Proxy(NamedTuple):
+    """An HTTP proxy."""
+
+    url: TargetUrl
+    variable: str
+    """The name of the variable that has named it."""
+
+    authorization: bytes
+    """The value of `Proxy-Authorization`, or b"" without a user and a password."""
+
+
+class Proxies(msgspec.Struct, frozen=True):
+    """The three variables as they are written. A wrong one stops deliveries, but no node."""
+
+    http: str = ""
+    https: str = ""
+    exceptions: str = ""
+
+    @classmethod
+    def read(cls, environ: Mapping[str, str]) -> Proxies:
+        """Return the proxies of an environment. A name in small letters wins, as for curl."""
+        names = ("http_proxy", "https_proxy", "no_proxy")
+        return cls(*(environ.get(name, environ.get(name.upper(), "")).strip() for name in names))
+
+    def find(self, target: TargetUrl) -> Proxy | None:
+        """Return the proxy for a target, or None to call it directly.
+
+        Raise `ValueError` with a sentence if the variable is not valid.
+        """
+        text = self.https if target.scheme == "https" else self.http
+        entries = re.findall(r"[^\s,]+", self.exceptions.lower())
+        if not text or any(_is_excepted(target, entry) for entry in entries):
+            return None
+        is_local = _is_loopback(target.host)
+        try:
+            proxy = _parse_proxy(text, f"{target.scheme}_proxy")
+        except ValueError:
+            if is_local:
+                return None
+            raise
+        # On another machine, such an address would mean that machine.
+        return None if is_local and not _is_loopback(proxy.url.host) else proxy
+
+    def __repr__(self) -> str:
+        return "Proxies(...)"  # They may have passwords.
+
+
+def _parse_proxy(text: str, variable: str) -> Proxy:
+    scheme, _, rest = text.partition("://") if "://" in text else ("http", "", text)
+    user, _, place = rest.rpartition("@")
+    try:
+        url = parse_url(f"{scheme}://{place}")
+    except ValueError:
+        raise ValueError(
+            f"The node's variable {variable} is not like http://HOST:PORT or "
+            "http://USER:PASSWORD@HOST:PORT. Write it so, or put the target's host into no_proxy, "
+            "and restart the node."
+        ) from None
+    login = unquote_to_bytes((user if ":" in user else f"{user}:").encode(errors="surrogateescape"))
+    return Proxy(url, variable, b"Basic " + base64.b64encode(login) if user else b"")
+
+
+def _is_excepted(target: TargetUrl, entry: str) -> bool:
+    """Return True if an entry of `no_proxy` names a target: its domain, address or network."""
+    if found := re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", entry):
+        if int(found[2]) != target.port:
+            return False
+        entry = found[1]
+    if entry == "*":
+        return True
+    if (address := read_ip(target.host)) is None:
+        domain = entry.removeprefix("*").strip(".")
+        return f".{target.host.removesuffix('.')}".endswith(f".{domain}")
+    try:
+        return address in ip_network(entry.strip("[]"), strict=False)
+    except ValueError:
+        return False
+
+
+def _is_loopback(host: str) -> bool:
+    address = read_ip(host)
+    return f".{host}".endswith(".localhost") if address is None else address.is_loopback

@@ -1,0 +1,294 @@
+"""Decides which deliveries this member runs, and tells the state of all.
+
+There is no leader. Each delivery puts the members into an order, and the first one runs it that is
+up and knows the target. Members that disagree for a moment run it twice, which only causes repeats.
+Every few seconds a member asks those that it leaves deliveries to. So it learns which targets they
+lack, and what fails. Without a delivery in the cluster, nothing runs here.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import DeferredList, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from dynamo.features.deliveries.follower import Follower, FollowerTools, TargetTurns, name_delivery
+from dynamo.features.deliveries.messages import DeliveriesRead, DeliveriesReply
+from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.progress import ProgressRecord
+from dynamo.features.deliveries.rules.deliveries import (
+    Delivery,
+    DeliveryStatus,
+    is_troubled,
+    sending_order,
+)
+from dynamo.features.deliveries.targets import TargetKind
+from dynamo.features.deliveries.work import RunningWork
+from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+
+LOOK_S = 0.5
+"""Seconds between two looks at the health of the members."""
+
+ASK_S = 2.0
+"""Seconds between two questions to a member, and for its answer. With more than eight members to
+ask, the time between grows."""
+
+SILENCES_MAX = 4
+"""Questions in a row that a member may leave unanswered before others take its deliveries."""
+
+CHANGES_MAX, SHARE_MIN = 20_000, 32
+"""All followers of a member share the first number (`FollowerTools.share`). Each gets at least the
+second."""
+
+SAVE_LAST_S = 1.0
+"""Seconds that a node that stops waits for its last saves."""
+
+
+class _Order(NamedTuple):
+    """A delivery of one generation of a bucket."""
+
+    bucket: str
+    bucket_id: bytes
+    delivery: Delivery
+
+    @property
+    def key(self) -> tuple[str, str, str]:
+        return self.bucket, self.delivery.kind, self.delivery.id
+
+    @property
+    def target(self) -> tuple[str, str]:
+        return self.delivery.kind, self.delivery.target
+
+
+class DeliveryService:
+    """The deliveries of all buckets, as one member sees them."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        feed: Feed,
+        outbound: Outbound,
+        wall_ms: Callable[[], int],
+        keep_s: float,
+    ) -> None:
+        self.feed, self.outbound, self.wall_ms = feed, outbound, wall_ms
+        self.turns: dict[tuple[str, str], TargetTurns] = {}
+        """The targets to which this member has sent, by kind and name."""
+        self.kinds: dict[str, TargetKind] = {}
+        self._coordinator, self._view = coordinator, coordinator.view
+        self._buckets = coordinator.buckets.buckets
+        self._clock: IReactorTime = outbound.reactor
+        self._tools = FollowerTools(
+            feed=feed, clock=self._clock, wall_ms=wall_ms, keep_s=keep_s, share=self._share
+        )
+        self._orders: dict[str, tuple[_Order, ...]] = {}
+        """The deliveries of each bucket that has any."""
+        self._senders: dict[_Order, str] = {}
+        """The member that runs each delivery, "" if none can."""
+        self._followers: dict[_Order, Follower] = {}
+        self._relied_on: list[str] = []
+        """The other members that run a delivery, or that would if they could."""
+        self._heard: dict[str, DeliveriesReply] = {}
+        self._silences: Counter[str] = Counter()
+        self._assigned_at: object = None
+        """The state of the members at the last assignment, None if a new one is needed."""
+        self._ask_at = 0.0
+        self._timer: IDelayedCall | None = None
+        self._work = RunningWork()
+        self._is_running = False
+
+    def add_kind(self, kind: TargetKind) -> None:
+        """Serve the targets of one more kind. Call this before `start`."""
+        self.kinds[kind.kind] = kind
+
+    def handlers(self) -> dict[Any, Any]:
+        """Return the answers to other members, for `LocalReplica.handlers`."""
+        return {DeliveriesRead: lambda op: succeed(self._answer(op))}
+
+    def start(self) -> None:
+        """Run the deliveries that fall to this member, now and later."""
+        self._is_running = True
+        self._buckets.watchers.append(self._bucket_changed)
+        for bucket in self._buckets.by_id.values():
+            self._read_orders(bucket)
+
+    async def stop(self) -> None:
+        """Stop all followers, and store their progress if that is quick."""
+        self._is_running = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for order in list(self._followers):
+            self._end(order)
+        if self._work:
+            await DeferredList(list(self._work)).addTimeout(
+                SAVE_LAST_S, self._clock, lambda result, seconds: None
+            )
+        self.outbound.close()
+
+    # The state of deliveries.
+
+    async def describe(self, bucket: str = "") -> list[DeliveryStatus]:
+        """Return the present state of the deliveries of a bucket, or of all buckets."""
+        self._assign()
+        orders = [order for order in self._senders if bucket in ("", order.bucket)]
+        members = sorted({self._senders[order] for order in orders} - {""})
+        replies = await self._ask(members, DeliveriesRead(False, bucket))
+        told = _by_sender(replies.values())
+        found = []
+        for order in sorted(orders, key=lambda order: (order.bucket, order.target)):
+            member = self._senders.get(order, "")
+            found.append(told.get((member, *order.key)) or _describe_unheard(order, member))
+        return found
+
+    def troubled(self) -> list[DeliveryStatus]:
+        """Return the deliveries of the cluster that somebody may have to look after.
+
+        The news of other members is a few seconds old.
+        """
+        told = _by_sender([*self._heard.values(), self._answer(DeliveriesRead(True))])
+        found = (
+            told.get((member, *order.key)) if member else _describe_unheard(order, "")
+            for order, member in self._senders.items()
+        )
+        return [status for status in found if status is not None]
+
+    def describe_own(self, bucket: str = "") -> Iterator[DeliveryStatus]:
+        """Yield the state of the deliveries that this member runs, of a bucket or of all."""
+        for order, follower in self._followers.items():
+            if bucket in ("", order.bucket):
+                yield follower.describe()
+
+    def _answer(self, op: DeliveriesRead) -> DeliveriesReply:
+        now_ms, own = self._tools.wall_ms(), self.describe_own(op.bucket)
+        wanted = tuple(each for each in own if not op.is_troubled or is_troubled(each, now_ms))
+        return DeliveriesReply(wanted, self._lacking())
+
+    def _lacking(self) -> tuple[tuple[str, str], ...]:
+        named = {order.target for orders in self._orders.values() for order in orders}
+        if self._is_running and self._view.joined:
+            named -= {(kind, name) for kind, each in self.kinds.items() for name in each.at_once}
+        return tuple(sorted(named))
+
+    async def _ask(self, members: list[str], op: DeliveriesRead) -> dict[str, DeliveriesReply]:
+        """Return the replies of those members that answer in time."""
+        calls = [
+            self._view.replica(name).call(op).addTimeout(ASK_S, self._clock) for name in members
+        ]
+        results = await DeferredList(calls, consumeErrors=True)
+        replies = zip(members, (reply for _, reply in results), strict=True)
+        return {name: reply for name, reply in replies if isinstance(reply, DeliveriesReply)}
+
+    async def _hear(self) -> None:
+        """Ask the members on which this one relies."""
+        members = self._relied_on
+        replies = await self._ask(members, DeliveriesRead(True))
+        before = self._hindrances()
+        self._silences = Counter({n: self._silences[n] + 1 for n in members if n not in replies})
+        heard = {**self._heard, **replies}
+        self._heard = {name: heard[name] for name in members if name in heard}
+        if self._hindrances() != before:
+            self._assigned_at = None
+
+    def _hindrances(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
+        """Return the targets that other members lack. None stands for a silent member."""
+        lacking = {name: reply.lacking for name, reply in self._heard.items() if reply.lacking}
+        silent = [name for name, count in self._silences.items() if count >= SILENCES_MAX]
+        return {**lacking, **dict.fromkeys(silent)}
+
+    # The choice of members.
+
+    def _bucket_changed(self, changed: Bucket) -> None:
+        # An entry may be a target, or the key of one.
+        for name in list(self._orders) if changed.is_entry else [changed.name]:
+            self._read_orders(self._buckets.get(name))
+        if changed.is_entry and self._orders:
+            self._assigned_at = None
+
+    def _read_orders(self, bucket: Bucket) -> None:
+        kinds = self.kinds.values() if bucket.is_there else ()
+        deliveries = (each for kind in kinds for each in kind.list_deliveries(bucket))
+        orders = tuple(_Order(bucket.name, bucket.bucket_id, each) for each in deliveries)
+        if orders == self._orders.get(bucket.name, ()) or not self._is_running:
+            return
+        self._orders[bucket.name] = orders
+        if not orders:
+            del self._orders[bucket.name]
+        self._assigned_at = None
+        # The next write must find the new rules in force.
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._clock.callLater(0, self._look)
+
+    def _look(self) -> None:
+        self._timer = self._clock.callLater(LOOK_S, self._look) if self._orders else None
+        self._assign()
+        if self._relied_on and self._clock.seconds() >= self._ask_at:
+            self._ask_at = self._clock.seconds() + ASK_S * max(1, len(self._relied_on) / 8)
+            self._work.begin(self._hear())
+
+    def _assign(self) -> None:
+        """Choose the member of each delivery if anything has changed, and run this one's."""
+        view = self._view
+        if self._assigned_at == (view.revision, view.joined) or not self._is_running:
+            return
+        self._assigned_at = (view.revision, view.joined)
+        members = [member.name for member in view.ring.members] if view.joined else []
+        up = {name for name in members if view.is_healthy(name) or view.is_doubtful(name)}
+        up -= set(view.protocol.members_before(HOSTS_AND_FEEDS))
+        hindrances = {**self._hindrances(), view.name: self._lacking()}
+        relied_on: set[str] = set()
+        self._senders = {}
+        for order in (each for orders in self._orders.values() for each in orders if members):
+            self._senders[order] = ""
+            for name in filter(up.__contains__, sending_order(members, *order[1:])):
+                relied_on.add(name)
+                lacking = hindrances.get(name, ())
+                if lacking is not None and order.target not in lacking:
+                    self._senders[order] = name
+                    break
+        self._relied_on = sorted(relied_on - {view.name})
+        for order in [each for each in self._followers if self._senders.get(each) != view.name]:
+            self._end(order)
+        for order, member in self._senders.items():
+            if member == view.name and order not in self._followers:
+                self._follow(order)
+
+    def _follow(self, order: _Order) -> None:
+        delivery = order.delivery
+        kind = self.kinds[delivery.kind]
+        turns = self.turns.setdefault(order.target, TargetTurns(0))
+        turns.at_once = kind.at_once[delivery.target]
+        sender = kind.make_sender(self._buckets.get(order.bucket), delivery)
+        record = ProgressRecord(self._coordinator, order.bucket, delivery)
+        follower = self._followers[order] = Follower(self._tools, record, sender, turns)
+        follower.start()
+
+    def _end(self, order: _Order) -> None:
+        """Stop a follower. Store its progress for the next one, or delete it if none will come."""
+        follower = self._followers.pop(order)
+        follower.stop()
+        if order.bucket_id in self._buckets.by_id:
+            goes_on = any(each.key == order.key for each in self._orders.get(order.bucket, ()))
+            self._work.begin(follower.save() if goes_on else follower.record.delete())
+
+    def _share(self) -> int:
+        return min(PAGE_MAX, max(SHARE_MIN, CHANGES_MAX // max(1, len(self._followers))))
+
+
+def _by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...], DeliveryStatus]:
+    """Return the deliveries in replies, by the member that runs them and by `_Order.key`."""
+    told = (each for reply in replies for each in reply.deliveries)
+    return {(each.member, each.bucket, each.kind, each.id): each for each in told}
+
+
+def _describe_unheard(order: _Order, member: str) -> DeliveryStatus:
+    """Return the state of a delivery whose member has not answered, or that has no member."""
+    named = name_delivery(order.bucket, order.delivery)
+    return DeliveryStatus(**named, state="unknown" if member else "unserved", member=member)

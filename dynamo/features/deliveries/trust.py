@@ -1,0 +1,89 @@
+"""The TLS of connections to targets: a trusted authority must have certified the target's host.
+
+Twisted's own check of the host lets a certificate pass if it cannot read one of its names, such as
+`*.localhost`. The certificates that nodes make themselves have such names.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cryptography import x509
+from OpenSSL import SSL, crypto
+from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
+from zope.interface import implementer
+
+from dynamo.features.deliveries.rules.addresses import read_ip
+
+_UNSIGNED = (
+    "No trusted authority has signed it. If the authority is your own, give the target its file as "
+    "`ca`. Otherwise let the target send the whole chain."
+)
+_CAUSES = {
+    **dict.fromkeys((2, 7, 18, 19, 20, 21), _UNSIGNED),
+    9: "It has not begun, or its authority has not. Check the clock of this node.",
+    10: "It has ended, or its authority has. Renew it, or check the clock of this node.",
+    26: "It is not for servers. Get one that allows serverAuth.",
+    **dict.fromkeys((66, 67, 68), "Its key or its signature is too weak. Get a new one."),
+}
+"""What OpenSSL's codes for a refused certificate mean."""
+
+
+class Untrusted(SSL.Error):
+    """A certificate that is refused, with the reason."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__([("", "", "certificate verify failed")])  # Twisted reads this form.
+        self.why = f"The certificate is not valid. {why}"
+
+
+def read_authorities(ca: str) -> list[x509.Certificate]:
+    """Return the certificates in a PEM text. Raise `ValueError` if it has none."""
+    try:
+        return x509.load_pem_x509_certificates(ca.encode())
+    except ValueError:
+        raise ValueError("has no certificate in the PEM format") from None
+
+
+@implementer(IOpenSSLClientConnectionCreator)
+class TargetTrust:
+    """Makes TLS connections to one host. Without `ca`, it trusts the system's authorities."""
+
+    def __init__(self, host: str, ca: str) -> None:
+        self._host = host.removesuffix(".").lower()
+        context = self._context = SSL.Context(SSL.TLS_CLIENT_METHOD)
+        context.set_min_proto_version(SSL.TLS1_2_VERSION)
+        context.set_verify(SSL.VERIFY_PEER, self._is_accepted)
+        if not ca:
+            context.set_default_verify_paths()
+            return
+        store: Any = context.get_cert_store()
+        store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+        for authority in read_authorities(ca):
+            store.add_cert(crypto.X509.from_cryptography(authority))
+
+    def clientConnectionForTLS(self, tlsProtocol: Any) -> SSL.Connection:
+        connection = SSL.Connection(self._context, None)
+        if read_ip(self._host) is None:
+            connection.set_tlsext_host_name(self._host.encode())
+        return connection
+
+    def _is_accepted(self, _: Any, shown: crypto.X509, error: int, depth: int, is_ok: int) -> bool:
+        """Return True, or raise `Untrusted`. pyOpenSSL lets the handshake fail with that error."""
+        if not is_ok:
+            raise Untrusted(_CAUSES.get(error, f"OpenSSL refuses it with the code {error}."))
+        if depth == 0 and not self._is_named_in(shown):
+            raise Untrusted(f"Its host names (subjectAltName) lack {self._host}. Use one of them.")
+        return True
+
+    def _is_named_in(self, shown: crypto.X509) -> bool:
+        try:
+            extensions = shown.to_cryptography().extensions
+            names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        except Exception:  # What cannot be read proves nothing.
+            return False
+        if (address := read_ip(self._host)) is not None:
+            return address in names.get_values_for_type(x509.IPAddress)
+        # A wildcard stands for exactly one label, the first (RFC 9525 §6.3).
+        fitting = {self._host, f"*.{self._host.partition('.')[2]}"}
+        return any(name.lower() in fitting for name in names.get_values_for_type(x509.DNSName))

@@ -1,0 +1,1 @@
+"""Encrypted files, with a key of the cluster or of the client."""

@@ -1,0 +1,141 @@
+"""Encrypted files: which key encrypts a file, and how it is read again.
+
+A file is encrypted under the key of the cluster, or under a key that the client sends with every
+request (a *customer key*). The first kind is read like any other file. Without the customer key,
+nobody can read the second. `dynamo.features.encryption.rules` has the encryption itself.
+
+The name, the size, the checksums and the headers of a file are not encrypted.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable
+from typing import Final, Literal
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import AccessDenied, BadRequest, NotReady
+from dynamo.features.encryption.rules import (
+    CONTENT_KEY_BYTES,
+    NO_NONCE,
+    cluster_wrapping_key,
+    crypt_from,
+    unwrap_key,
+    wrap_key,
+)
+from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Version
+
+KEY_META = "::content-key"
+"""Name of the metadata with the wrapped content key. The kind of the wrapping key and a space come
+before it."""
+
+DOCUMENT = "encryption"
+"""Name of the bucket's document that asks for encryption by default. It has the algorithm."""
+
+BLOCKED = "blocked encryption"
+"""Name of the bucket's document with the kind of encryption that new files must not have. It is
+`SSE-C` for customer keys, and `NONE` if all kinds are allowed."""
+
+KeyKind = Literal["cluster", "customer"]
+CLUSTER_KEY: Final = b""
+"""Stands for the cluster's key where a customer key could be."""
+
+
+@attrs.define(eq=False)
+class Encryption:
+    """The part of a node that encrypts files and finds the keys of encrypted ones."""
+
+    sealing: SealingKeys
+    random_bytes: Callable[[int], bytes]
+    """Returns random bytes of the operating system."""
+
+    async def protect(self, upload: Upload, bucket: Bucket) -> Upload:
+        """Return the upload with a function that encrypts it, if the client or the bucket wants it.
+
+        Raises `AccessDenied` if the bucket blocks this kind of encryption, and `NotReady` or
+        `QuorumNotMet` if the cluster's key cannot be used.
+        """
+        key = default_key(bucket) if upload.key is None else upload.key
+        if key is None or upload.encrypt is not None or upload.is_plain:
+            return upload
+        require_allowed(bucket, key)
+        content_key = self.random_bytes(CONTENT_KEY_BYTES)
+        meta = {**upload.meta, KEY_META: await self.wrap(content_key, key)}
+        return replace(upload, meta=meta, encrypt=crypt_from(content_key, NO_NONCE))
+
+    async def wrap(self, content_key: bytes, key: bytes) -> str:
+        """Return the value of `KEY_META`. `key` is a customer key or `CLUSTER_KEY`."""
+        kind = kind_of(key)
+        if kind == "cluster":
+            key = cluster_wrapping_key(await self.sealing.make())
+        return f"{kind} {base64.b64encode(wrap_key(content_key, key)).decode()}"
+
+    def content_key(self, version: Version, customer_key: bytes | None = None) -> bytes:
+        """Return the content key of an encrypted file.
+
+        Raise `BadRequest` if a customer key is missing or not needed, `AccessDenied` if it is the
+        wrong one, and `NotReady` if this node does not know the cluster's key.
+        """
+        kind, _, text = version.meta[KEY_META].partition(" ")
+        if kind == "customer" and customer_key is None:
+            raise BadRequest(
+                "customer_key_missing",
+                "This file is encrypted with a key that its owner keeps. Send that key with the "
+                "request, through the S3 API.",
+            )
+        if kind == "cluster":
+            require_no_customer_key(customer_key)
+            keys = [cluster_wrapping_key(each) for each in self.sealing.all()]
+        else:
+            assert customer_key is not None
+            keys = [customer_key]
+        for key in keys:
+            found = unwrap_key(base64.b64decode(text), key)
+            if found is not None:
+                return found
+        if kind == "cluster":
+            raise NotReady("This node does not know yet under which key the file is encrypted.")
+        raise AccessDenied("wrong_customer_key", "The file is encrypted with another key.")
+
+
+def default_key(bucket: Bucket) -> bytes | None:
+    """Return the key that a bucket encrypts files with if clients name none, None for no key."""
+    return CLUSTER_KEY if bucket.properties.document(DOCUMENT) else None
+
+
+def require_allowed(bucket: Bucket, key: bytes | None) -> None:
+    """Raise `AccessDenied` if a bucket does not take new files that are encrypted with `key`."""
+    if kind_of(key) == "customer" and bucket.properties.document(BLOCKED) == "SSE-C":
+        raise AccessDenied(
+            "customer_key_blocked", "This bucket takes no new files with customer keys (SSE-C)."
+        )
+
+
+def kind_of(key: bytes | None) -> KeyKind | None:
+    """Return the kind of a key from `Upload.key`, None for no encryption."""
+    if key is None:
+        return None
+    return "cluster" if key == CLUSTER_KEY else "customer"
+
+
+def key_kind(version: Version) -> KeyKind | None:
+    """Return the kind of key that a file is encrypted under, or None if it is not encrypted."""
+    stored = version.meta.get(KEY_META)
+    if stored is None:
+        return None
+    return "cluster" if stored.startswith("cluster ") else "customer"
+
+
+def require_no_customer_key(customer_key: bytes | None) -> None:
+    """Raise `BadRequest` if the client sent a customer key for a file that needs none."""
+    if customer_key is not None:
+        raise BadRequest(
+            "customer_key_unused",
+            "This file is not encrypted with a key that its owner keeps. Send the request without "
+            "a key.",
+        )

@@ -1,0 +1,100 @@
+"""The feed of a bucket's changes."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from dynamo.errors import AccessDenied, BadRequest, PositionExpired
+from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed
+from dynamo.features.versioning.api import bucket_name
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.model.names import check_prefix
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
+
+WAIT_S_MAX = 60.0
+"""Seconds after which a reader gets an empty page, even if it would wait longer."""
+
+_PARAMETERS: Named = {
+    "after": about(str, "`next` of the last page. `0` begins with all files. By default: now."),
+    "wait": about(float, "Seconds to wait for a change. Above 60 it counts as 60.", ge=0, lt=10**9),
+    **PREFIX,
+    **PAGE_LIMIT,
+}
+
+
+class _Change(msgspec.Struct):
+    """The state of a file after it has changed. Only a stored file has a size and an ETag."""
+
+    key: str
+    event: Literal["stored", "deleted"]
+    version: str | None
+    time: Moment
+    order: int
+    """Of two changes of a file, the newer one has the higher number."""
+
+    size: int | UnsetType = UNSET
+    etag: str | UnsetType = UNSET
+
+
+class _ChangePage(msgspec.Struct):
+    """Changes of files. One may come more than once."""
+
+    changes: list[_Change]
+    next: str
+    """The `after` for the next request."""
+
+    more: bool
+    """True if more changes are there already."""
+
+
+@attrs.define(eq=False)
+class ChangesApi:
+    """The route of the feed."""
+
+    feed: Feed
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/changes", methods=["GET"])
+    @describe("Changes", query=_PARAMETERS, answers={200: _ChangePage}, errors=(PositionExpired,))
+    async def list_changes(self, request: Request, bucket: str) -> Answer:
+        """Read the changes of a bucket, or wait for the next one.
+
+        This needs an access key with the right to list these files, also in a public bucket.
+        """
+        if request.access.kind == "nobody":
+            # A reader makes the nodes keep a log and tombstones.
+            raise AccessDenied("access_denied", "The feed of a bucket needs an access key.")
+        name, given = bucket_name(bucket), read_query(request, _PARAMETERS)
+        wait, prefix = given.get("wait", "0"), check_prefix(given.get("prefix", ""))
+        if SECONDS.fullmatch(wait) is None:
+            raise BadRequest("bad_parameter", "wait must be a number of seconds, such as 30.")
+        page = await self.feed.read(
+            name,
+            given.get("after"),
+            wait_s=min(float(wait), WAIT_S_MAX),
+            limit=min(read_count("limit", given.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX),
+            prefix=prefix,
+        )
+        # The client may have lost its key or its right while it waited.
+        request.access.confirm()
+        request.access.require("list", name, prefix)
+        changes = [_change_json(change) for change in page.changes]
+        return json_answer(_ChangePage(changes, page.next, page.has_more))
+
+
+def _change_json(change: Change) -> _Change:
+    version = change.version
+    version_id = None if version is None else change.version_id or version.id
+    content = _Change(change.key, change.event, version_id, timestamp(change.time_ms), change.order)
+    if version is not None and change.event == "stored":
+        content.size, content.etag = version.size, version.etag
+    return content

@@ -1,0 +1,59 @@
+"""The messages by which a node reads the feed of a bucket from the members.
+
+`dynamo.features.feed.responder` answers them. They belong to `HOSTS_AND_FEEDS` of the protocol.
+"""
+
+from __future__ import annotations
+
+from dynamo.features.feed.rules.copies import FileCopy
+from dynamo.features.feed.rules.page import MemberNews
+from dynamo.features.feed.rules.position import Scope
+from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
+
+
+class FeedRead(PeerRequest, frozen=True, array_like=True, tag=70):
+    """Ask a member for the next entries of its log of a bucket. It begins one if it has none."""
+
+    bucket_id: bytes
+    scope: Scope
+    after: int
+    """The number up to which the reader has read the log, 0 if it does not know the log."""
+
+    limit: int
+    passed: bytes | None = None
+    """If the member is in a pass, the file after which it names its next ones."""
+
+    waiter: str = ""
+    """A member that gets `FeedWake` at the next entry, if there is none now."""
+
+
+class FeedLook(PeerRequest, frozen=True, array_like=True, tag=71):
+    """Ask a member for its copies of some files."""
+
+    bucket_id: bytes
+    scope: Scope
+    files: tuple[bytes, ...]
+    after: int
+    """The number for `FileCopy.is_unchanged`, 0 if that is not needed."""
+
+    order: int
+    """The highest order of this page, so that later pages get higher ones from any node."""
+
+
+class FeedWake(PeerRequest, frozen=True, array_like=True, tag=72):
+    """Tell a member that waits for it that the sender's log of a bucket has a new entry."""
+
+    bucket_id: bytes
+
+
+class FeedReadReply(PeerReply, frozen=True, array_like=True, tag=70):
+    news: MemberNews
+
+
+class FeedLookReply(PeerReply, frozen=True, array_like=True, tag=71):
+    copies: tuple[FileCopy, ...]
+    """One for each file. The last ones are missing if the reply would be too large."""
+
+
+class FeedWakeReply(PeerReply, frozen=True, array_like=True, tag=72):
+    pass

@@ -1,0 +1,130 @@
+"""Answers what the readers of feeds ask this member (`dynamo.features.feed.messages`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import Corrupt, DynamoError, NotReady
+from dynamo.features.feed.messages import FeedLook, FeedLookReply, FeedRead, FeedReadReply, FeedWake
+from dynamo.features.feed.rules.changes import PAGE_MAX
+from dynamo.features.feed.rules.copies import FileCopy
+from dynamo.features.feed.rules.entries import LogExcerpt
+from dynamo.features.feed.rules.page import MemberNews
+from dynamo.features.feed.storage import logs
+from dynamo.features.feed.storage.files import VERSIONS_MAX, next_files, read_file
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.hybrid_clock import HybridClock
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.peers.local import SCAN_BYTES, Handler
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+
+
+@attrs.define(eq=False)
+class FeedResponder:
+    """The handlers of requests about this member's logs, and the members that wait for entries."""
+
+    view: ClusterView
+    records: RecordStore
+    members_awaited: Callable[[bytes, bytes, bool], tuple[str, ...]]
+    """Names the members that may know more of a key (`dynamo.kernel.peers.read_dependencies`)."""
+
+    hybrid: HybridClock
+    wall_ms: Callable[[], int]
+    _order: int = 0
+    """The highest order that a look has named."""
+
+    _marked: tuple[int, int] = (0, 0)
+    """A moment of `GracePeriods`, and its time."""
+
+    _resolved_ms: int = 0
+
+    _waiters: dict[bytes, dict[str, None]] = attrs.field(factory=dict)
+    """The members that wait for the next entry, by bucket id."""
+
+    def handlers(self) -> dict[type[PeerRequest], Handler]:
+        """Return the handler of each request, for
+        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
+
+    async def _read(self, op: FeedRead) -> PeerReply:
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
+        records, limit = self.records, min(max(op.limit, 1), PAGE_MAX)
+        if op.passed is not None and records.preloader.is_needed:
+            await records.load_range(op.bucket_id, max(op.passed, op.scope.prefix), limit)
+        view = records.engine.view()
+        log = logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
+        files: list[bytes] = []
+        if log is None:
+            last = logs.sound_end(view, op.bucket_id)
+            del view
+            log = LogExcerpt(False, last or await self._begin_log(op.bucket_id))
+        elif op.passed is not None:
+            files = next_files(view, op.bucket_id, op.passed, op.scope.prefix, limit)
+        if op.waiter and not log.entries:
+            self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
+            records.awaited[op.bucket_id] = partial(self._wake, op.bucket_id)
+        now_ms = self.wall_ms()
+        stamp, resolved_ms = self.hybrid.tick(now_ms), self._resolve(now_ms)
+        has_more = len(files) >= limit
+        return FeedReadReply(
+            MemberNews(log, stamp, now_ms, self._order, tuple(files), has_more, resolved_ms)
+        )
+
+    def _resolve(self, now_ms: int) -> int:
+        """Return `MemberNews.resolved_ms`: a time from which no work and no hint is left."""
+        grace = self.records.grace
+        if grace.has_passed(self._marked[0]) and not self.records.hints.has_any():
+            self._resolved_ms, self._marked = self._marked[1], (grace.mark_moment(), now_ms)
+            if grace.has_passed(self._marked[0]):
+                self._resolved_ms = now_ms
+        return self._resolved_ms
+
+    def _begin_log(self, bucket_id: bytes) -> Deferred[int]:
+        now_ms = self.wall_ms()
+        return self.records.submit(
+            lambda txn, _: logs.begin_log(txn, bucket_id, now_ms), frees_space=True
+        )
+
+    def _wake(self, bucket_id: bytes) -> None:
+        """Tell the members that wait. If that fails, they ask again in a few seconds."""
+        for name in self._waiters.pop(bucket_id, ()):
+            if self.view.is_healthy(name):
+                told = self.view.replica(name).call(FeedWake(bucket_id))
+                told.addErrback(lambda failure: failure.trap(DynamoError))
+
+    def _look(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
+        self._order = max(self._order, op.order)
+        wanted = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
+        if not wanted:
+            return FeedLookReply(())
+        return self.records.when_loaded(wanted, partial(self._copies, op))
+
+    def _copies(self, op: FeedLook) -> PeerReply:
+        """Return the copies, and what the log says of them at the very same moment."""
+        view, bucket_id = self.records.engine.view(), op.bucket_id
+        later = logs.read_log(view, bucket_id, op.after, op.scope, logs.SCANNED_MAX)
+        changed = {file for _, file, _ in later.entries} if later and later.is_at_end else None
+        copies: list[FileCopy] = []
+        size = 0
+        for file in op.files[:PAGE_MAX]:
+            try:
+                records = read_file(view, bucket_id, file)
+            except Corrupt:
+                self.records.request_repair(bucket_id, file)
+                copies.append(FileCopy(None))
+                continue
+            is_cut = len(records.versions) >= VERSIONS_MAX
+            counts = not is_cut and not self.members_awaited(bucket_id, file, True)
+            copies.append(FileCopy(records, counts, changed is not None and file not in changed))
+            size += size_of(records.own)
+            for _, record in records.versions:
+                size += size_of(record)
+            if size > SCAN_BYTES:
+                break
+        return FeedLookReply(tuple(copies))

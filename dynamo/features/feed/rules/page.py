@@ -1,0 +1,331 @@
+"""The rules for a page of a feed: which files to look at and to report, and the next position.
+
+The position keeps one promise. If a member's log is read up to some number, and has no later entry
+for a file, then the reader knows a state of this file that is at least as new as the member's copy.
+So an entry counts as read only when the file was looked at with the copy of its member.
+
+If that is not possible, the log waits at the file. The reader then *reads ahead* in this log with a
+second number, which promises nothing. So it gets later changes at once, and perhaps again later.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Mapping, Set
+from typing import NamedTuple
+
+import msgspec
+
+from dynamo.features.feed.rules.copies import FileState
+from dynamo.features.feed.rules.entries import NUMBERS_A_MS, LogExcerpt
+from dynamo.features.feed.rules.position import Position, ahead_tag_of, tag_of
+
+
+class MemberNews(msgspec.Struct, frozen=True, array_like=True):
+    """The entries and files that a member has behind a reader's position."""
+
+    log: LogExcerpt
+
+    stamp: int
+    """A reading of the member's hybrid clock."""
+
+    now_ms: int
+    """The member's time, by which it numbers its entries."""
+
+    order: int
+    """The highest order that the member has seen (`dynamo.features.feed.rules.orders`)."""
+
+    files: tuple[bytes, ...] = ()
+    """The next files of a pass, in order."""
+
+    has_more_files: bool = False
+
+    resolved_ms: int = 0
+    """The time before which all writes that this member took or kept have reached their owners."""
+
+
+class FileFinding(NamedTuple):
+    """The result of a look at a file."""
+
+    state: FileState | None
+    """None if there is nothing to report."""
+
+    heard: Collection[str]
+    """The members whose copies the reader knows with that."""
+
+
+class _Step(NamedTuple):
+    """An entry of a member's log, or a file of the pass."""
+
+    number: int
+    member: str
+    file: bytes
+    is_minor: bool
+
+
+ARRIVAL_MS = 60_000
+"""The time that a write is given to reach a log, as long as that cannot be proven."""
+
+_PASS = ""
+"""Stands for the pass where a member is named."""
+
+
+class PageWork:
+    """The work on one page. Call `next_files` and `take` in turn until no files are left.
+
+    `news` is what the members that answer have said, and `members` are all. A page that
+    `is_ahead` passes over the files whose state cannot be found.
+    """
+
+    def __init__(
+        self,
+        position: Position,
+        news: Mapping[str, MemberNews],
+        members: Set[str],
+        limit: int,
+        *,
+        with_minor: bool = False,
+        is_ahead: bool = False,
+    ) -> None:
+        self._is_ahead = is_ahead
+        # A deleted file may have older versions, which a reader of minor changes wants.
+        self._skips_deleted = not with_minor
+        # A mirror compares what it is told with its target, so a repeat does no harm there.
+        self._takes_repeats = with_minor
+        self._before, self._news, self._members, self._room = position, news, members, limit
+        self.logs = {name: each.log for name, each in news.items() if each.log.is_continued}
+        """The logs that go on at the reader's position."""
+        self._passing = [name for name in self.logs if tag_of(name) in position.passing]
+        tags = {tag(name) for name in members for tag in (tag_of, ahead_tag_of)}
+        self._departed = {tag: n for tag, n in position.read.items() if tag not in tags}
+        """The marks of members that have left. They stay until all else is read."""
+        ends = {name for name, log in self.logs.items() if log.is_at_end}
+        is_whole = ends >= members and not (is_ahead or self._passing or self._departed)
+        self._has_all_entries = is_whole
+        self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
+        """For each file, the members that have an entry for it, or name it in the pass."""
+        self._written: set[bytes] = set()
+        """The files with an entry that was not pulled."""
+        self._changed: set[bytes] = set()
+        """The files with an entry that is not void."""
+        self._steps = deque(self._entries() + self._files_of_pass())
+        self._taken: list[_Step] = []
+        self._findings: dict[bytes, FileFinding] = {}
+        self._unread: dict[str, _Step] = {}
+        """The first step of each member, and of the pass, that could not be done."""
+        self._passed = position.passed
+        self.reports: dict[bytes, tuple[FileState, bool]] = {}
+        """The state of each file to report, and True if all its changes are minor."""
+        self.has_moved = False
+
+    def _entries(self) -> list[_Step]:
+        """Return the entries of all logs by their time, so that those of a change are close."""
+        steps = []
+        for name, log in self.logs.items():
+            pulled, void = set(log.pulled), set(log.void)
+            for number, file, is_minor in log.entries:
+                steps.append(_Step(number, name, file, is_minor))
+                self.holders[file].add(name)
+                if number not in pulled:
+                    self._written.add(file)
+                if number not in void:
+                    self._changed.add(file)
+        return sorted(steps)
+
+    def _files_of_pass(self) -> list[_Step]:
+        """Return the next files, as far as each member of the pass has named its own."""
+        lists = [(name, self._news[name]) for name in self._passing]
+        ends = [news.files[-1] for _, news in lists if news.has_more_files]
+        self._passing_holders: defaultdict[bytes, set[str]] = defaultdict(set)
+        last = min(ends, default=None)
+        for name, news in lists:
+            for file in news.files:
+                if last is None or file <= last:
+                    self._passing_holders[file].add(name)
+                    self.holders[file].add(name)
+        return [_Step(0, _PASS, file, False) for file in sorted(self._passing_holders)]
+
+    @property
+    def strangers(self) -> list[str]:
+        """The members that have answered, and whose files need a pass."""
+        return [name for name in self._news if name not in self.logs]
+
+    @property
+    def youngest_ms(self) -> int | None:
+        """The age of the youngest entry if all logs are at their ends, else None."""
+        if not all(log.is_at_end for log in self.logs.values()):
+            return None
+        ages = [
+            self._news[name].now_ms - log.entries[-1][0] // NUMBERS_A_MS
+            for name, log in self.logs.items()
+            if log.entries
+        ]
+        return min(ages, default=None)
+
+    def next_files(self, count: int) -> list[bytes] | None:
+        """Return up to `count` files to look at, or None if the page is complete."""
+        if not self._steps or not self._room:
+            return None
+        files: dict[bytes, None] = {}
+        count = min(count, self._room)
+        while self._steps:
+            step = self._steps[0]
+            if step.member not in self._unread and step.file not in self._findings:
+                if len(files) == count and step.file not in files:
+                    break
+                files[step.file] = None
+            self._taken.append(self._steps.popleft())
+        return list(files)
+
+    def take(self, findings: Mapping[bytes, FileFinding]) -> None:
+        """Take what was found of those files. If one is missing, its members wait at it."""
+        self._findings.update(findings)
+        taken, self._taken = self._taken, []
+        for place, step in enumerate(taken):
+            if step.member in self._unread:
+                continue
+            finding = self._findings.get(step.file)
+            if self._is_ahead and finding is None:
+                continue
+            if finding is None or not (self._is_ahead or self._is_heard(step, finding)):
+                self._unread[step.member] = step
+            elif not self._report(step, finding.state):
+                self._steps.extendleft(reversed(taken[place:]))
+                return
+
+    def _is_heard(self, step: _Step, finding: FileFinding) -> bool:
+        if step.member != _PASS:
+            return step.member in finding.heard
+        return self._passing_holders[step.file].issubset(finding.heard)
+
+    def _report(self, step: _Step, state: FileState | None) -> bool:
+        """Count a step as done. Return False if the page has no room for its file."""
+        is_first = step.member == _PASS and self._before.is_first_pass
+        if state is not None and not (is_first and state.is_deleted and self._skips_deleted):
+            known = self.reports.get(step.file)
+            if known is None and not self._room:
+                return False
+            if known is None or known[1]:
+                self._room -= known is None
+                self.reports[step.file] = state, step.is_minor
+        if step.member == _PASS:
+            self._passed = step.file
+        self.has_moved = True
+        return True
+
+    def is_read(self, member: str, file: bytes) -> bool:
+        """Return True if the reader had read all that a member's news says of a file."""
+        log = self.logs.get(member)
+        if log is None or not log.is_at_end or member in self.holders[file]:
+            return False
+        return member not in self._passing or file <= self._before.passed
+
+    def has_only_moved(self, file: bytes, state: FileState) -> bool:
+        """Return True if a file is named only because members have got a state that is no news."""
+        before = self._before
+        is_old = state.is_dated and state.touched_ms < max(before.skipped_ms, before.resolved_ms)
+        return is_old and file not in self._written and not self._takes_repeats
+
+    def is_void(self, file: bytes, owners: Set[str]) -> bool:
+        """Return True if all that was logged of a file are deletes of nothing, on all owners.
+
+        The page must have all entries of all logs, also of members that have just left.
+        """
+        is_void = file not in self._changed and owners <= self.holders[file]
+        return is_void and self._has_all_entries and not self._takes_repeats
+
+    def is_known(
+        self, state: FileState, witnesses: Set[str], suffice: Callable[[Set[str]], bool]
+    ) -> bool:
+        """Return True if the reader has been told a state, so that it need not be repeated.
+
+        The `witnesses` have exactly this state, and the reader has read all their entries for it.
+        `suffice` tells if members are a majority of the owners.
+
+        One witness proves nothing if it had the state before the reader began. Nor does it if the
+        version has notes, because a minor change may have hidden another one from it. Both doubts
+        end when the state has reached all its owners.
+        """
+        has_notes = state.version is not None and bool(state.version.notes)
+        is_resolved = state.touched_ms < self._before.resolved_ms and not self._takes_repeats
+        if is_resolved or (state.stamp > self._before.began and not has_notes):
+            return bool(witnesses)
+        return suffice(witnesses)
+
+    @property
+    def unread_ms(self) -> int:
+        """The time from which on the reader may not have been told of a write."""
+        before = self._before
+        return max(before.skipped_ms, before.resolved_ms, before.since_ms - ARRIVAL_MS)
+
+    @property
+    def is_held_up(self) -> bool:
+        """True if a member or the pass waits at a file."""
+        return bool(self._unread)
+
+    def place_ahead(self, behind: Position) -> Position:
+        """Return where the logs that wait are read ahead. `behind` is the result of `finish`."""
+        read = {
+            tag_of(name): behind.read.get(ahead_tag_of(name), behind.read[tag_of(name)])
+            for name in self._unread
+            if name != _PASS
+        }
+        return msgspec.structs.replace(behind, read=read, passing=frozenset())
+
+    def finish_ahead(self, behind: Position, order: int) -> tuple[Position, bool]:
+        """Return `behind` with what this page has read ahead, and True if it has left some."""
+        reached, has_more = self.finish(order, behind.since_ms)
+        marks = {ahead_tag_of(name): reached.read[tag_of(name)] for name in self._news}
+        return msgspec.structs.replace(behind, read=behind.read | marks, order=order), has_more
+
+    def finish(self, order: int, now_ms: int) -> tuple[Position, bool]:
+        """Return the position behind the page, and True if more can be read at once."""
+        before, unread = self._before, dict(self._unread)
+        for step in self._steps:
+            unread.setdefault(step.member, step)
+        tags = {tag_of(name) for name in self._members if name not in self._news}
+        # The pass goes on without a member that is silent, which gets one of its own later.
+        read = {tag: n for tag, n in before.read.items() if tag in tags - before.passing}
+        times = [now_ms]
+        for name, log in self.logs.items():
+            read[tag_of(name)] = self._last_before(unread[name]) if name in unread else log.last
+            if name in unread or not log.is_at_end:
+                times.append((unread[name].number if name in unread else log.last) // NUMBERS_A_MS)
+        passing, passed, is_first = self._passing, self._passed, before.is_first_pass
+        if _PASS not in unread and not any(self._news[name].has_more_files for name in passing):
+            passing, passed, is_first = self.strangers, b"", False
+            read.update({tag_of(name): self._news[name].log.last for name in passing})
+        for name in sorted(self._members):
+            ahead = before.read.get(ahead_tag_of(name), 0)
+            if ahead > read.get(tag_of(name), ahead):
+                read[ahead_tag_of(name)] = ahead
+        # Until its pass has ended, a member may have a tombstone of any age that is still unread.
+        since_ms = before.since_ms if passing and not is_first else max(before.since_ms, min(times))
+        more = [name for name, log in self.logs.items() if name in unread or not log.is_at_end]
+        more += [_PASS] if passing else []
+        if more:
+            read |= {tag: n for tag, n in self._departed.items() if tag not in before.passing}
+        position = Position(
+            before.bucket_id,
+            before.began,
+            since_ms,
+            order,
+            read,
+            frozenset(map(tag_of, passing)),
+            passed,
+            is_first,
+            before.skipped_ms,
+            before.resolved_ms if more else self._resolve(now_ms),
+        )
+        return position, any(name not in self._unread for name in more)
+
+    def _resolve(self, now_ms: int) -> int:
+        """Return `Position.resolved_ms` for a reader that has read all that the news name."""
+        times = [self._news[name].resolved_ms if name in self.logs else 0 for name in self._members]
+        return max(self._before.resolved_ms, min([now_ms, *times]))
+
+    def _last_before(self, step: _Step) -> int:
+        """Return the number up to which the log of a step's member is read."""
+        entries = self.logs[step.member].entries
+        earlier = [number for number, _, _ in entries if number < step.number]
+        return earlier[-1] if earlier else self._before.read[tag_of(step.member)]

@@ -1,0 +1,210 @@
+"""This member's log of each bucket that somebody listens to (`dynamo.features.feed.rules.entries`).
+
+Table `feeds` has a row for each commit that changed files of the bucket, written in that commit.
+Its key is the bucket id and the number of its last entry. Behind these rows lies the *head*, with
+the number of the last one. A bucket without a head has no log, and its changes cost nothing.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+
+from msgspec.structs import replace
+
+from dynamo.errors import Corrupt
+from dynamo.features.feed.rules.copies import VERSIONS
+from dynamo.features.feed.rules.entries import (
+    NUMBERS_A_MS,
+    Entry,
+    LogExcerpt,
+    LogRow,
+    file_of,
+    is_void,
+    weigh_change,
+)
+from dynamo.features.feed.rules.position import Scope
+from dynamo.features.feed.storage.files import newest_versions
+from dynamo.features.versioning.rules.file_versions import stamp_of
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records.accounting import RecordChange
+from dynamo.kernel.storage.state.store_format import raise_format
+from dynamo.kernel.wire.row_codec import FEED_ROW
+
+FEEDS = "feeds"
+FORMAT = 5
+"""The format of a store with logs. Earlier releases would change records without an entry."""
+
+SCANNED_MAX = 5000
+"""Entries after which a read of a log ends, however few of them the reader wants."""
+
+DROPPED_MAX = 1000
+"""Rows that one job deletes."""
+
+_HEAD = b"\xff" * 8
+
+
+# Writing, inside a job.
+
+
+def append_changes(
+    txn: Transaction, changes: Iterable[tuple[RecordChange, bool]], now_ms: Callable[[], int]
+) -> None:
+    """Add the changes of a whole commit to the logs of their buckets.
+
+    Each comes with its `CommitEffects.is_pulled`.
+    """
+    by_bucket: dict[bytes, list[tuple[RecordChange, bool]]] = defaultdict(list)
+    for change in changes:
+        by_bucket[change[0][0]].append(change)
+    for bucket_id, some in by_bucket.items():
+        if txn.get(FEEDS, bucket_id + _HEAD) is None:
+            continue
+        files: list[bytes] = []
+        minor: list[int] = []
+        pulled: list[int] = []
+        void: list[int] = []
+        for (_, key, old, new), is_pulled in some:
+            file, weight = file_of(key), weigh_change(old, new)
+            if file and weight != "none":
+                if weight == "minor" or _is_old_version_deleted(txn, bucket_id, key, old, new):
+                    minor.append(len(files))
+                if is_pulled:
+                    pulled.append(len(files))
+                if is_void(old, new):
+                    void.append(len(files))
+                files.append(file)
+        if files:
+            entries = LogRow(0, tuple(files), tuple(minor), tuple(pulled), tuple(void))
+            _append(txn, bucket_id, now_ms(), entries)
+
+
+def _is_old_version_deleted(
+    view: View, bucket_id: bytes, key: bytes, old: Record | None, new: Record
+) -> bool:
+    """Return True if a change has deleted a version of a file that has a newer one."""
+    if old is None or new.siblings():
+        return False
+    file, is_companion, name = key.partition(VERSIONS)
+    with suppress(Corrupt):
+        for other, record in newest_versions(view, bucket_id, file)[-1:]:
+            if record.siblings() and is_companion:
+                return other < name.decode()
+            if record.siblings() and old.siblings():
+                return stamp_of(other) > old.siblings()[0].stamp
+    return False
+
+
+def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
+    """Begin a bucket's log, or go on behind a damaged end. Return the number of its last row."""
+    raise_format(txn, FORMAT)
+    return sound_end(txn, bucket_id) or _append(txn, bucket_id, now_ms, LogRow(0))
+
+
+def _append(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
+    previous = _last_number(txn, bucket_id)
+    number = max(previous, now_ms * NUMBERS_A_MS) + max(len(entries.files), 1)
+    row, head = _row(bucket_id, number), bucket_id + _HEAD
+    txn.put(FEEDS, row, FEED_ROW.encode(row, replace(entries, previous=previous)))
+    txn.put(FEEDS, head, FEED_ROW.encode(head, LogRow(number)))
+    return number
+
+
+def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
+    """Delete rows that `old_rows` or `all_rows` has named."""
+    for row in rows:
+        txn.delete(FEEDS, row)
+
+
+# Reading.
+
+
+def logged_buckets(view: View) -> Iterator[bytes]:
+    """Yield the ids of the buckets that have rows."""
+    start: bytes | None = b""
+    while start is not None and (row := next(view.keys(FEEDS, start), None)) is not None:
+        yield row[: row_keys.BASE_BYTES]
+        start = row_keys.after_prefix(row[: row_keys.BASE_BYTES])
+
+
+def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
+    """Return the first rows of a log that are older than a time, but never its last one."""
+    stop = min(max(before_ms, 0) * NUMBERS_A_MS, _last_number(view, bucket_id))
+    rows = view.scan(FEEDS, bucket_id, _row(bucket_id, stop))
+    return [row for row, _ in islice(rows, DROPPED_MAX)]
+
+
+def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
+    """Return the head of a log, without which it has ended, and its first rows."""
+    rows = view.scan(FEEDS, bucket_id, row_keys.after_prefix(bucket_id))
+    return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
+
+
+def sound_end(view: View, bucket_id: bytes) -> int:
+    """Return the number of a log's last row. 0 if there is no log, or if its end is damaged."""
+    last = _last_number(view, bucket_id)
+    with suppress(Corrupt):
+        row = _row(bucket_id, last)
+        FEED_ROW.decode(row, view.get(FEEDS, row) or b"")
+        return last
+    return 0
+
+
+def read_log(
+    view: View, bucket_id: bytes, after: int, scope: Scope, limit: int
+) -> LogExcerpt | None:
+    """Return up to `limit` entries behind the number `after`.
+
+    Return None if entries behind it may be missing. They may be too old, or damaged. The number may
+    also be of a log that was lost with its disk.
+    """
+    end, last = _last_number(view, bucket_id), after
+    if not after or after > end:
+        return None
+    entries: list[Entry] = []
+    pulled: list[int] = []
+    void: list[int] = []
+    scanned = 0
+
+    def excerpt(last: int) -> LogExcerpt:
+        return LogExcerpt(True, last, last == end, tuple(entries), tuple(pulled), tuple(void))
+
+    for where, data in view.scan(FEEDS, _row(bucket_id, after + 1), _row(bucket_id, end + 1)):
+        try:
+            row, number = FEED_ROW.decode(where, data), int.from_bytes(where[-8:])
+        except Corrupt:
+            return None
+        first = number - len(row.files) + 1
+        if last != row.previous and not first <= last < number:
+            return None
+        were_pulled, were_void = set(row.pulled), set(row.void)
+        for place in range(max(last + 1 - first, 0), len(row.files)):
+            file, is_minor = row.files[place], place in row.minor
+            if file.startswith(scope.prefix) and (scope.with_minor or not is_minor):
+                entries.append((first + place, file, is_minor))
+                if place in were_pulled:
+                    pulled.append(first + place)
+                if place in were_void:
+                    void.append(first + place)
+            scanned += 1
+            if len(entries) >= limit or scanned >= SCANNED_MAX:
+                return excerpt(first + place)
+        last = number
+    return excerpt(last) if last == end else None
+
+
+def _last_number(view: View, bucket_id: bytes) -> int:
+    """Return the number in a log's head, 0 if there is none or if it is corrupt."""
+    head = bucket_id + _HEAD
+    try:
+        return FEED_ROW.decode(head, view.get(FEEDS, head) or b"").previous
+    except Corrupt:
+        return 0
+
+
+def _row(bucket_id: bytes, number: int) -> bytes:
+    return bucket_id + number.to_bytes(8)

@@ -1,0 +1,66 @@
+"""The readers on this node that wait for the next change of a bucket."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.features.feed.messages import FeedWake, FeedWakeReply
+
+
+@attrs.define(eq=False)
+class Watch:
+    """Notes if a member wakes the readers of a bucket, also before `wait` is called."""
+
+    _clock: IReactorTime
+    _is_woken: bool
+    _done: Deferred[None] | None = None
+
+    async def wait(self, seconds: float) -> bool:
+        """Wait until the watch is woken, but at most so long. Return True if it was."""
+        if not self._is_woken:
+            self._done = Deferred()
+            await self._done.addTimeout(seconds, self._clock, lambda result, seconds: None)
+        return self._is_woken
+
+    def wake(self) -> None:
+        self._is_woken = True
+        if self._done is not None and not self._done.called:
+            self._done.callback(None)
+
+
+@attrs.define(eq=False)
+class Waiters:
+    """The watches of all readers, by bucket id."""
+
+    clock: IReactorTime
+    is_stopped: bool = False
+    _watches: dict[bytes, dict[Watch, None]] = attrs.field(factory=dict)
+
+    @contextmanager
+    def watch(self, bucket_id: bytes) -> Iterator[Watch]:
+        """Watch a bucket. Begin before the members are asked, so that no wake-up is missed."""
+        watch, watches = Watch(self.clock, self.is_stopped), self._watches.setdefault(bucket_id, {})
+        watches[watch] = None
+        try:
+            yield watch
+        finally:
+            del watches[watch]
+            if not watches:
+                del self._watches[bucket_id]
+
+    def wake(self, op: FeedWake) -> FeedWakeReply:
+        """Wake the readers of a bucket. This handles `FeedWake`."""
+        for watch in list(self._watches.get(op.bucket_id, ())):
+            watch.wake()
+        return FeedWakeReply()
+
+    def stop(self) -> None:
+        """End all waits, because the node stops."""
+        self.is_stopped = True
+        for bucket_id in list(self._watches):
+            self.wake(FeedWake(bucket_id))

@@ -1,0 +1,1 @@
+"""All that only a cluster with members of the first release needs."""

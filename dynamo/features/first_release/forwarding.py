@@ -1,0 +1,167 @@
+"""Writes and changes of buckets in a ring with members of the first release (`FORWARDED_WRITES`).
+
+Such a member reserves no dots. It takes over a whole write instead, and expects the same of others.
+It also drops every field of a file or a bucket that came later. So while it is in the ring, writes
+that need such a field are refused. After the first of them, such members are refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import groupby
+from typing import TypeVar
+
+import attrs
+from msgspec.structs import replace
+from twisted.internet.defer import TimeoutError
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import (
+    DynamoError,
+    NotReady,
+    Overloaded,
+    PeerFault,
+    PeerUnreachable,
+    QuorumNotMet,
+    Replaced,
+    StorageFault,
+    StorageFull,
+)
+from dynamo.features.first_release.messages import Coordinate, CoordinateReply, FirstDraft
+from dynamo.kernel.coordinator.requests import WriteOrder, WriteResult, require_client
+from dynamo.kernel.interfaces import ClusterView, SpokenVersions
+from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket
+from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
+from dynamo.text.phrases import spoken_names
+
+FORWARD_S = 2.0
+"""Seconds after which a write goes to the next node. The first release waits just as long."""
+
+ENCRYPTED = "::content-key"
+"""The metadata of an encrypted file (`dynamo.features.encryption.service`)."""
+
+T = TypeVar("T")
+
+
+def first_release_members(protocol: SpokenVersions) -> list[str]:
+    """Return the names of the members of the ring that run the first release."""
+    if protocol.all_speak(RESERVED_DOTS):
+        return []
+    older = protocol.members_before(RESERVED_DOTS)
+    return [name for name in older if protocol.version_of(name) == FORWARDED_WRITES]
+
+
+def has_later_fields(order: WriteOrder) -> bool:
+    """Return True if the first release would damage this write, or show it wrongly."""
+    draft = order.draft
+    if draft is None:
+        return False
+    is_later = draft.notes or draft.sizes or draft.stamp or ENCRYPTED in draft.meta
+    return bool(is_later) or b"\0" in order.key
+
+
+async def require_later_release(protocol: SpokenVersions, what: str) -> None:
+    """Keep the first release out from now on. Raises `NotReady` if a member runs it.
+
+    `what` names the things that it does not know.
+    """
+    if older := first_release_members(protocol):
+        raise NotReady(
+            f"The release on {spoken_names(older)} does not know {what}. Upgrade all members, "
+            "then try again."
+        )
+    await protocol.raise_oldest(RESERVED_DOTS)
+
+
+async def fit_bucket(protocol: SpokenVersions, known: Bucket, wanted: Bucket) -> Bucket:
+    """Return the state `wanted`, which follows `known`, in a form that all members can keep.
+
+    Raises `NotReady` if there is none.
+    """
+    if wanted.is_there and _later_properties(wanted) not in (_later_properties(known), _NONE):
+        what = "access keys" if wanted.is_entry else "this setting of a bucket"
+        await require_later_release(protocol, what)
+    if first_release_members(protocol):
+        # Their copies lack this stamp. If it grew, their later changes would lose against it.
+        made = known.made if wanted.generation == known.generation else 0
+        return replace(wanted, made=made)
+    return wanted
+
+
+def _later_properties(bucket: Bucket) -> tuple[object, ...]:
+    properties = bucket.properties
+    documents = [each for each in properties.documents if each.name not in (CLOSING, DELETION)]
+    entry = bucket.is_entry and bucket.is_there
+    return (entry, properties.entry, properties.public, properties.max_bytes, documents)
+
+
+_NONE = _later_properties(Bucket(""))
+
+
+async def forward_or_reserve(
+    view: ClusterView,
+    clock: IReactorTime,
+    order: WriteOrder,
+    names: Sequence[str],
+    stamp: int,
+    reserve: Callable[[WriteOrder, Sequence[str]], Awaitable[T]],
+) -> WriteResult | T:
+    """Ask the nodes in `names` for a dot, in this order and each in the way that it knows.
+
+    Return the result of a write that a member of the first release has carried out, or else that of
+    `reserve(order, names)`. Raises `QuorumNotMet`, `StorageFull` and `Overloaded`.
+    """
+    older = first_release_members(view.protocol)
+    if not older or not any(name in older for name in names):
+        return await reserve(order, names)
+    patience = min(FORWARD_S, order.terms.timeout)
+    refusal: DynamoError | None = None
+    for is_older, group in groupby(names, older.__contains__):
+        if not is_older:
+            hurried = replace(order, terms=attrs.evolve(order.terms, timeout=patience))
+            try:
+                return await reserve(hurried, list(group))
+            except (QuorumNotMet, StorageFull, Overloaded) as error:
+                refusal = error
+            continue
+        for name in group:
+            require_client(order.left)
+            try:
+                asked = view.replica(name).call(_coordinate(order, stamp))
+                return _result(order, await asked.addTimeout(patience, clock))
+            except TimeoutError:
+                refusal = PeerUnreachable(name, f"said nothing for {patience:g} s")
+            except (PeerFault, StorageFault, Overloaded, NotReady) as error:
+                refusal = error
+    if isinstance(refusal, QuorumNotMet | StorageFull | Overloaded):
+        raise refusal
+    raise QuorumNotMet("write", 0, order.terms.w, str(refusal))
+
+
+def _coordinate(order: WriteOrder, stamp: int) -> Coordinate:
+    terms = order.terms
+    return Coordinate(
+        order.bucket_id,
+        order.key,
+        None if order.draft is None else FirstDraft.of(order.draft),
+        None if order.context is None else dict(order.context),
+        terms.n,
+        terms.w,
+        terms.strict,
+        terms.keeps_latest,
+        terms.timeout,
+        stamp,
+    )
+
+
+def _result(order: WriteOrder, reply: object) -> WriteResult:
+    assert isinstance(reply, CoordinateReply)
+    if order.draft is not None and reply.version is None:
+        raise Replaced
+    return WriteResult(
+        coordinator=reply.coordinator,
+        clocks=reply.clocks,
+        replicas=reply.replicas,
+        context=reply.context,
+        version=reply.version,
+    )

@@ -1,0 +1,77 @@
+"""The messages of protocol version 1 (`FORWARDED_WRITES`) that later versions do not have.
+
+Version 2 gave the tags 3 and 8 another meaning. The fields of both meanings have different types,
+so a decoder never takes one for the other. Both messages travel in batches of their own.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from dynamo.kernel.model.record import Version, make_draft
+from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
+
+
+class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
+    """The fields of a version without a dot, as the first release sends them."""
+
+    write: bytes
+    size: int
+    etag: str
+    content_type: str = ""
+    meta: dict[str, str] = {}
+    body: bytes = b""
+    chunk_size: int = 0
+    chunks: tuple[bytes, ...] = ()
+
+    @classmethod
+    def of(cls, draft: Version) -> FirstDraft:
+        """Return these fields of a draft."""
+        return cls(*(getattr(draft, name) for name in cls.__struct_fields__))
+
+    def draft(self) -> Version:
+        """Return the draft with these fields."""
+        return make_draft(**msgspec.structs.asdict(self))
+
+
+class Coordinate(PeerRequest, frozen=True, array_like=True, tag=3):
+    """Ask a replica to give a write its dot, to store it, and to send it to the other replicas."""
+
+    bucket_id: bytes
+    key: bytes
+    draft: FirstDraft | None
+    """None for a delete."""
+
+    context: dict[str, int] | None
+    n: int
+    w: int
+    strict: bool
+    latest: bool
+    timeout: float
+    stamp: int = 0
+    """Hybrid clock of the entry node when it took the request."""
+
+
+class CoordinateReply(PeerReply, frozen=True, array_like=True, tag=3):
+    """The reply to `Coordinate`, with the fields of
+    `dynamo.kernel.coordinator.requests.WriteResult`."""
+
+    coordinator: str
+    clocks: dict[str, dict[str, int]]
+    replicas: tuple[str, ...]
+    context: dict[str, int]
+    version: Version | None
+
+
+class BucketMake(PeerRequest, frozen=True, array_like=True, tag=8):
+    """Ask the peer to create, change or delete a bucket. The reply is a `BucketClaimReply`."""
+
+    name: str
+    change: Literal["create", "put", "delete"]
+    n: int | None = None
+    r: int | Literal["quorum"] | None = None
+    w: int | Literal["quorum"] | None = None
+    conflicts: Literal["siblings", "latest"] = "siblings"
+    quorum: Literal["sloppy", "strict"] | None = None

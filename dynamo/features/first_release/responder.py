@@ -1,0 +1,77 @@
+"""The answers to members of the first release, which hand over whole writes and bucket changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import NotReady
+from dynamo.features.first_release.forwarding import FORWARD_S
+from dynamo.features.first_release.messages import BucketMake, Coordinate, CoordinateReply
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.requests import QuorumOptions, WriteOrder
+from dynamo.kernel.coordinator.writes import WriteCoordinator
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.wire.peer_messages import BucketClaimReply, PeerRequest
+
+
+@attrs.frozen
+class FirstReleaseRequests:
+    """The part of a node that carries out these requests as if they came from its own clients."""
+
+    writer: WriteCoordinator
+    buckets: BucketCoordinator
+
+    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Any]]:
+        """Return the functions that answer peers, for `LocalReplica.handlers`."""
+        return {
+            Coordinate: lambda op: Deferred.fromCoroutine(self._write(op)),
+            BucketMake: lambda op: Deferred.fromCoroutine(self._change_bucket(op)),
+        }
+
+    async def _write(self, op: Coordinate) -> CoordinateReply:
+        self._require_joined()
+        age_s = (self.writer.wall_ms() - wall_ms_of(op.stamp)) / 1000
+        if age_s > FORWARD_S and self.buckets.view.was_away():
+            # The sender has asked another node since. This try could replace a newer write.
+            raise NotReady("This node stood still while the write waited for it.")
+        kept = self.buckets.buckets.copies_of(op.bucket_id, self.buckets.defaults.n)
+        terms = QuorumOptions(
+            n=op.n,
+            kept=min(op.n, kept),
+            r=1,
+            w=op.w,
+            strict=op.strict,
+            keeps_latest=op.latest,
+            timeout=min(op.timeout, self.buckets.defaults.timeout),
+        )
+        written = await self.writer.write(
+            WriteOrder(
+                bucket_id=op.bucket_id,
+                key=op.key,
+                draft=None if op.draft is None else op.draft.draft(),
+                context=op.context,
+                terms=terms,
+                after=op.stamp,
+            )
+        )
+        clocks = {name: dict(context) for name, context in written.clocks.items()}
+        return CoordinateReply(
+            written.coordinator, clocks, written.replicas, dict(written.context), written.version
+        )
+
+    async def _change_bucket(self, op: BucketMake) -> BucketClaimReply:
+        self._require_joined()
+        if op.change == "delete":
+            return await self.buckets.delete(op.name)
+        properties = BucketProperties(op.n, op.r, op.w, op.conflicts, op.quorum)
+        return await self.buckets.make(op.name, properties, change=op.change == "put")
+
+    def _require_joined(self) -> None:
+        view = self.buckets.view
+        if not view.joined:
+            raise NotReady(view.why_not_joined())

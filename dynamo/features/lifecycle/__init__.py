@@ -1,0 +1,1 @@
+"""Lifecycle rules, which delete files, old versions and unfinished uploads when they are due."""

@@ -1,0 +1,243 @@
+"""Lifecycle rules: when files, old versions and unfinished uploads are deleted by themselves.
+
+The rules are those of "Managing the lifecycle of objects" in the AWS documentation. `FileReview`
+decides about the versions of one file. It knows no other file and changes nothing, so several nodes
+may review the same file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal
+
+import attrs
+import msgspec
+
+from dynamo.features.object_lock.rules import why_locked
+from dynamo.features.s3.tag_rules import tags_of
+from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.record import Version
+from dynamo.text.cache import TextCache
+
+LIFECYCLE = "lifecycle"
+"""Name of the bucket's document that has the rules."""
+
+EXPIRED = "::expired"
+"""The metadata of a delete marker that a rule has made, and the note on a version that one has
+deleted."""
+
+DAY_MS = 24 * 60 * 60 * 1000
+
+ABANDONED_DAYS = 30
+"""Days after which an upload is given up if no rule names another time."""
+
+Form = Literal["", "Filter", "And"]
+
+
+class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The files that a rule concerns. All conditions must hold."""
+
+    prefix: str | None = None
+    tags: tuple[tuple[str, str], ...] = ()
+    larger_than: int | None = None
+    """Bytes that the file must exceed."""
+
+    smaller_than: int | None = None
+    """Bytes that the file must stay below."""
+
+    form: Form = "Filter"
+    """The element in which the client sent the conditions. It is empty for a prefix without one."""
+
+    def matches(self, key: str, version: Version) -> bool:
+        """Return True if the rule concerns this version of a file."""
+        if not key.startswith(self.prefix or ""):
+            return False
+        if self.larger_than is not None and version.size <= self.larger_than:
+            return False
+        if self.smaller_than is not None and version.size >= self.smaller_than:
+            return False
+        if not self.tags:
+            return True
+        held = tags_of(version)
+        return all(held.get(name) == value for name, value in self.tags)
+
+
+class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A rule of a bucket. Numbers of days that are None switch a part of the rule off."""
+
+    id: str
+    is_enabled: bool
+    filter: Filter
+    days: int | None = None
+    """Days from the writing of a file until it expires."""
+
+    date_ms: int | None = None
+    """The time at which files expire, in milliseconds since the epoch."""
+
+    removes_markers: bool | None = None
+    """True if delete markers are removed once they hide no version any more."""
+
+    noncurrent_days: int | None = None
+    """Days for which a version is kept after a newer one was written."""
+
+    noncurrent_kept: int | None = None
+    """Number of old versions that are kept however old they are.
+
+    Earlier releases have stored it without `noncurrent_days`. Such a rule deletes nothing."""
+
+    abort_days: int | None = None
+    """Days from the beginning of an upload until it is given up."""
+
+
+_decode = msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode
+
+
+def encode_rules(rules: Sequence[LifecycleRule]) -> str:
+    """Return the text to store for the rules of a bucket."""
+    return msgspec.json.encode(tuple(rules)).decode()
+
+
+def decode_rules(text: str) -> tuple[LifecycleRule, ...]:
+    """Return the rules in a stored text."""
+    return _read(text) if text else ()
+
+
+@TextCache
+def _read(text: str) -> tuple[LifecycleRule, ...]:
+    return _decode(text)
+
+
+def end_of(begin_ms: int, days: int, day_ms: int = DAY_MS) -> int:
+    """Return the time that is so many days after `begin_ms`.
+
+    Real days end at midnight UTC, like those of AWS. Days of another length, which only tests use,
+    end after exactly that length.
+    """
+    end = begin_ms + days * day_ms
+    return end if day_ms != DAY_MS else (end // DAY_MS + 1) * DAY_MS
+
+
+def expiry_of(
+    rules: Sequence[LifecycleRule], key: str, version: Version, day_ms: int = DAY_MS
+) -> tuple[int, str] | None:
+    """Return when the current version of a file expires, and the id of the rule that says so."""
+    written_ms, found = wall_ms_of(version.stamp), []
+    for rule in rules:
+        if not rule.is_enabled or not rule.filter.matches(key, version):
+            continue
+        if rule.days is not None:
+            found.append((end_of(written_ms, rule.days, day_ms), rule.id))
+        elif rule.date_ms is not None:
+            found.append((rule.date_ms, rule.id))
+    return min(found, default=None)
+
+
+def abandonment_of(
+    rules: Sequence[LifecycleRule], key: str, begun_ms: int, day_ms: int = DAY_MS
+) -> tuple[int, str] | None:
+    """Return when an upload for `key` is given up, and the id of the rule that says so.
+
+    `begun_ms` is the time at which it began.
+    """
+    found = [
+        (end_of(begun_ms, rule.abort_days, day_ms), rule.id)
+        for rule in rules
+        if rule.is_enabled
+        and rule.abort_days is not None
+        and key.startswith(rule.filter.prefix or "")
+    ]
+    return min(found, default=None)
+
+
+def is_given_up(
+    rules: Sequence[LifecycleRule], key: str, begun_ms: int, now_ms: int, day_ms: int
+) -> bool:
+    """Return True if it is time to give up an upload, because of a rule or of its age."""
+    by_rule = abandonment_of(rules, key, begun_ms, day_ms)
+    return (end_of(begun_ms, ABANDONED_DAYS, day_ms) if by_rule is None else by_rule[0]) <= now_ms
+
+
+Action = Literal["hide", "delete"]
+"""`hide` puts a delete marker on top of the current version. `delete` removes a version."""
+
+
+@attrs.define
+class FileReview:
+    """Decides what happens to the versions of one file.
+
+    `review` is called for each version, the newest first, and `finish` after the last one.
+    """
+
+    rules: Sequence[LifecycleRule]
+    versioning: Versioning
+    now_ms: int
+    day_ms: int = DAY_MS
+    _newer: FileVersion | None = None
+    """The version before, which is newer."""
+
+    _old_count: int = 0
+    """Number of noncurrent versions so far."""
+
+    _has_unreadable: bool = False
+    """True if nobody could read one of the versions. It stays, and may have been deleted."""
+
+    def review(self, file: FileVersion) -> Action | None:
+        """Return what to do with a version, None if it stays."""
+        if not file.version.is_readable:
+            self._has_unreadable = True
+            return None
+        newer, self._newer = self._newer, file
+        if newer is None:
+            return None if file.is_delete_marker else self._review_current(file)
+        self._old_count += 1
+        if self._is_outdated(file, wall_ms_of(newer.version.stamp)):
+            return None if self._is_locked(file) else "delete"
+        return None
+
+    def finish(self) -> FileVersion | None:
+        """Return a delete marker that can go, because it was the only version. Else None."""
+        marker = self._newer
+        if marker is None or self._old_count or not marker.is_delete_marker:
+            return None
+        if self._has_unreadable:
+            return None  # The file would be there again once somebody can read it.
+        written_ms = wall_ms_of(marker.version.stamp)
+        for rule in self.rules:
+            if not rule.is_enabled or not rule.filter.matches(marker.key, marker.version):
+                continue
+            is_old = rule.days is not None and self._is_over(written_ms, rule.days)
+            is_late = rule.date_ms is not None and rule.date_ms <= self.now_ms
+            if rule.removes_markers or is_old or is_late:
+                return marker
+        return None
+
+    def _review_current(self, file: FileVersion) -> Action | None:
+        expiry = expiry_of(self.rules, file.key, file.version, self.day_ms)
+        if expiry is None or expiry[0] > self.now_ms:
+            return None
+        if self.versioning == "Suspended" and self._has_unreadable:
+            return None  # The delete marker would replace the version `null`, which may be newer.
+        if self.versioning:
+            return "hide"
+        return None if self._is_locked(file) else "delete"
+
+    def _is_outdated(self, file: FileVersion, replaced_ms: int) -> bool:
+        """Return True if a rule removes this version, which was replaced at `replaced_ms`."""
+        for rule in self.rules:
+            days, kept = rule.noncurrent_days, rule.noncurrent_kept
+            if not rule.is_enabled or days is None:
+                continue
+            if self._old_count <= (kept or 0) or not rule.filter.matches(file.key, file.version):
+                continue
+            if self._is_over(replaced_ms, days):
+                return True
+        return False
+
+    def _is_over(self, begin_ms: int, days: int) -> bool:
+        return end_of(begin_ms, days, self.day_ms) <= self.now_ms
+
+    def _is_locked(self, file: FileVersion) -> bool:
+        return (
+            bool(file.version.notes) and why_locked(file.version, self.now_ms, bypass=False) != ""
+        )

@@ -1,0 +1,319 @@
+"""Lifecycle rules of buckets (`?lifecycle`), and the header that tells when an object expires."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable
+from typing import Literal
+from urllib.parse import quote
+from xml.etree import ElementTree
+
+from dynamo.features.lifecycle.rules import (
+    DAY_MS,
+    LIFECYCLE,
+    Filter,
+    LifecycleRule,
+    abandonment_of,
+    decode_rules,
+    encode_rules,
+    expiry_of,
+)
+from dynamo.features.object_lock.s3_operations import read_date
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.names import KEY_BYTES_MAX
+from dynamo.kernel.model.record import Version
+from dynamo.rest.object_response import http_date, timestamp
+
+RULES_MAX = 1000
+ID_MAX = 255
+KEPT_MAX = 100
+_BYTES_MAX = 1024 * 1024
+_MARKS_OF_RULE = 100
+"""As many tags and attributes describe a rule with ten object tags."""
+_DAYS_MAX = 2**31 - 1
+_ACTIONS = frozenset(
+    ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
+)
+_CONDITIONS = ("Prefix", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
+_WHOLE_NUMBER = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
+_ABORT = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
+_TRANSITIONS = frozenset(("Transition", "NoncurrentVersionTransition"))
+
+_TRANSITION_SIZE = "transition size"
+_TRANSITION_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
+_TRANSITION_SIZE_HEADER = b"X-Amz-Transition-Default-Minimum-Object-Size"
+"""A setting without effect here, as nothing moves to another storage class. But Terraform waits
+until it reads what it has set."""
+
+
+async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
+    """Return the rules of a bucket."""
+    rules = decode_rules(await read_configuration(store, call, LIFECYCLE))
+    if not rules:
+        raise S3Error(
+            404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist"
+        )
+    answer = xml_answer("LifecycleConfiguration", [_rule_element(rule) for rule in rules])
+    size = await read_configuration(store, call, _TRANSITION_SIZE)
+    answer.headers.append((_TRANSITION_SIZE_HEADER, (size or _TRANSITION_SIZES[0]).encode()))
+    return answer
+
+
+async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
+    """Replace the rules of a bucket."""
+    call.request.access.require("configure", call.bucket)
+    data = await read_document(store, call, _BYTES_MAX)
+    root = parse(data, "LifecycleConfiguration", marks_max=RULES_MAX * _MARKS_OF_RULE)
+    if not 0 < len(root) <= RULES_MAX or any(each.tag != "Rule" for each in root):
+        raise _malformed(f"Send 1 to {RULES_MAX} elements named Rule.")
+    rules = [_read_rule(each, store.new_id) for each in root]
+    if Counter(rule.id for rule in rules).most_common(1)[0][1] > 1:
+        raise _invalid("Rule ID must be unique. Found same ID for more than one rule")
+    size = call.header(_TRANSITION_SIZE_HEADER.decode().lower()) or _TRANSITION_SIZES[0]
+    if size not in _TRANSITION_SIZES:
+        raise _invalid(
+            f"The smallest size of a transition must be {' or '.join(_TRANSITION_SIZES)}."
+        )
+    documents = {LIFECYCLE: encode_rules(rules), _TRANSITION_SIZE: size}
+    await change_configuration(store, call, documents)
+    return Answer(200, [(_TRANSITION_SIZE_HEADER, size.encode())])
+
+
+async def delete_lifecycle(store: S3Store, call: S3Call) -> Answer:
+    """Delete the rules of a bucket."""
+    await change_configuration(store, call, {LIFECYCLE: "", _TRANSITION_SIZE: ""})
+    return Answer(204, [])
+
+
+def expiration_headers(
+    properties: BucketProperties, key: str, version: Version
+) -> list[tuple[bytes, bytes]]:
+    """Return the header that tells when the current version of an object expires."""
+    rules = properties.document(LIFECYCLE)
+    expiry = expiry_of(decode_rules(rules), key, version) if rules else None
+    if expiry is None:
+        return []
+    date, rule_id = _header_values(*expiry)
+    return [(b"X-Amz-Expiration", b'expiry-date="%b", rule-id="%b"' % (date, rule_id))]
+
+
+def abort_headers(
+    properties: BucketProperties, key: str, begun_ms: int
+) -> list[tuple[bytes, bytes]]:
+    """Return the headers that tell when an upload is given up, and which rule says so."""
+    end = abandonment_of(decode_rules(properties.document(LIFECYCLE)), key, begun_ms)
+    return [] if end is None else list(zip(_ABORT, _header_values(*end), strict=True))
+
+
+def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
+    """Return a time and the id of a rule as headers have them."""
+    return http_date(time_ms // 1000).encode(), quote(rule_id).encode()
+
+
+def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> LifecycleRule:
+    parts = {each.tag: each for each in rule}
+    if parts.keys() & _TRANSITIONS:
+        for date in rule.findall("Transition/Date"):
+            _read_date(date.text or "")
+        raise S3Error(501, "NotImplemented", "There are no storage classes to move objects to.")
+    rule_id, status = child_text(rule, "ID") or new_id(), child_text(rule, "Status")
+    if len(rule_id) > ID_MAX:
+        raise _invalid(f"ID length should not exceed allowed limit of {ID_MAX}")
+    if status not in ("Enabled", "Disabled"):
+        raise _malformed("The Status of a rule is Enabled or Disabled.")
+    if len(parts) < len(rule) or parts.keys() - _ACTIONS - {"ID", "Status", "Filter", "Prefix"}:
+        raise _malformed("A rule has an element that is not known, or one twice.")
+    if not parts.keys() & _ACTIONS:
+        raise S3Error(400, "InvalidRequest", "At least one action needs to be specified in a rule")
+    chosen = _read_filter(rule)
+    days, date_ms, removes_markers = _read_expiration(parts.get("Expiration"))
+    noncurrent_days, noncurrent_kept = _read_noncurrent(parts.get("NoncurrentVersionExpiration"))
+    abort, abort_days = parts.get("AbortIncompleteMultipartUpload"), None
+    if abort is not None:
+        abort_days = _read_days(abort, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")
+    is_limited = chosen.tags or chosen.larger_than is not None or chosen.smaller_than is not None
+    for name, value in (
+        ("AbortIncompleteMultipartUpload", abort),
+        ("ExpiredObjectDeleteMarker", removes_markers),
+    ):
+        if is_limited and value is not None:
+            raise S3Error(
+                400, "InvalidRequest", f"{name} cannot be specified with Tags or object sizes."
+            )
+    return LifecycleRule(
+        id=rule_id,
+        is_enabled=status == "Enabled",
+        filter=chosen,
+        days=days,
+        date_ms=date_ms,
+        removes_markers=removes_markers,
+        noncurrent_days=noncurrent_days,
+        noncurrent_kept=noncurrent_kept,
+        abort_days=abort_days,
+    )
+
+
+def _read_filter(rule: ElementTree.Element) -> Filter:
+    prefix, chosen = child_text(rule, "Prefix"), rule.find("Filter")
+    if (prefix is None) == (chosen is None):
+        raise _malformed("A rule has either a Filter or a Prefix.")
+    if chosen is None:
+        return Filter(prefix=prefix, form="")
+    require_only(chosen, "And", *_CONDITIONS, repeated=("Tag",))
+    both = chosen.find("And")
+    if len(chosen) > 1:
+        raise _malformed("A Filter has one condition. Put several into an element named And.")
+    if both is None:
+        return _read_conditions(chosen, "Filter")
+    if len(both) < 2:
+        raise _malformed("And joins at least two conditions.")
+    return _read_conditions(both, "And")
+
+
+def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]) -> Filter:
+    require_only(parent, *_CONDITIONS, repeated=("Tag",))
+    tags = []
+    for tag in parent.findall("Tag"):
+        name, value = child_text(tag, "Key"), child_text(tag, "Value")
+        if not name or value is None:
+            raise _malformed("A Tag needs a Key and a Value.")
+        tags.append((name, value))
+    if len(dict(tags)) < len(tags):
+        raise S3Error(400, "InvalidRequest", "Duplicate Tag Keys are not allowed.")
+    prefix = child_text(parent, "Prefix")
+    if len((prefix or "").encode()) > KEY_BYTES_MAX:
+        raise S3Error(400, "InvalidRequest", f"A prefix has at most {KEY_BYTES_MAX} bytes.")
+    sizes = [_read_number(parent, name) for name in ("ObjectSizeGreaterThan", "ObjectSizeLessThan")]
+    if any(size is not None and size < 0 for size in sizes):
+        raise _invalid("The sizes in a Filter must not be negative.")
+    if sizes[0] is not None and sizes[1] is not None and sizes[0] >= sizes[1]:
+        raise _invalid(
+            "'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'."
+        )
+    return Filter(
+        prefix=prefix,
+        tags=tuple(tags),
+        larger_than=sizes[0],
+        smaller_than=sizes[1],
+        form=form,
+    )
+
+
+def _read_expiration(
+    found: ElementTree.Element | None,
+) -> tuple[int | None, int | None, bool | None]:
+    """Return the days, the date and the choice about delete markers, of which one is set."""
+    if found is None:
+        return None, None, None
+    if len(found) != 1 or found[0].tag not in ("Days", "Date", "ExpiredObjectDeleteMarker"):
+        raise _malformed("Expiration has Days, a Date or ExpiredObjectDeleteMarker.")
+    text = (found[0].text or "").strip()
+    if found[0].tag == "Days":
+        return _read_days(found, "Days", "Expiration"), None, None
+    if found[0].tag == "Date":
+        return None, _read_date(text), None
+    if text.lower() not in ("true", "false"):
+        raise _malformed("ExpiredObjectDeleteMarker is true or false.")
+    return None, None, text.lower() == "true"
+
+
+def _read_noncurrent(found: ElementTree.Element | None) -> tuple[int | None, int | None]:
+    """Return the days, and the number of versions to keep."""
+    if found is None:
+        return None, None
+    require_only(found, "NoncurrentDays", "NewerNoncurrentVersions")
+    kept = _read_number(found, "NewerNoncurrentVersions")
+    if kept is not None and found.find("NoncurrentDays") is None:
+        raise _invalid(
+            "NewerNoncurrentVersions needs NoncurrentDays, the days for which the other old "
+            "versions are kept."
+        )
+    days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
+    if kept is not None and not 0 < kept <= KEPT_MAX:
+        raise _invalid(f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}.")
+    return days, kept
+
+
+def _read_days(parent: ElementTree.Element, name: str, action: str) -> int:
+    days = _read_number(parent, name)
+    if days is None:
+        raise _malformed(f"{action} needs {name}.")
+    if not 0 < days <= _DAYS_MAX:
+        raise _invalid(f"'{name}' for {action} action must be a positive integer")
+    return days
+
+
+def _read_number(parent: ElementTree.Element, name: str) -> int | None:
+    text = child_text(parent, name)
+    if text is not None and _WHOLE_NUMBER.fullmatch(text) is None:
+        raise _malformed(f"{name} is a whole number.")
+    return None if text is None else int(text)
+
+
+def _read_date(text: str) -> int:
+    date_ms = read_date(text, "MalformedXML")
+    if date_ms % DAY_MS:
+        raise _invalid("'Date' must be at midnight GMT")
+    return date_ms
+
+
+def _rule_element(rule: LifecycleRule) -> str:
+    elements = [
+        element("ID", rule.id),
+        element("Status", "Enabled" if rule.is_enabled else "Disabled"),
+    ]
+    conditions = _conditions(rule.filter)
+    if rule.filter.form == "And":
+        elements.append(element("Filter", None, element("And", None, *conditions)))
+    elif rule.filter.form == "Filter":
+        elements.append(element("Filter", None, *conditions))
+    else:
+        elements += conditions
+    if rule.days is not None:
+        elements.append(element("Expiration", None, element("Days", rule.days)))
+    if rule.date_ms is not None:
+        elements.append(element("Expiration", None, element("Date", timestamp(rule.date_ms))))
+    if rule.removes_markers is not None:
+        choice = element("ExpiredObjectDeleteMarker", rule.removes_markers)
+        elements.append(element("Expiration", None, choice))
+    if rule.noncurrent_days is not None or rule.noncurrent_kept is not None:
+        limits = _given(
+            NoncurrentDays=rule.noncurrent_days, NewerNoncurrentVersions=rule.noncurrent_kept
+        )
+        elements.append(element("NoncurrentVersionExpiration", None, *limits))
+    if rule.abort_days is not None:
+        days = element("DaysAfterInitiation", rule.abort_days)
+        elements.append(element("AbortIncompleteMultipartUpload", None, days))
+    return element("Rule", None, *elements)
+
+
+def _conditions(chosen: Filter) -> list[str]:
+    elements = _given(Prefix=chosen.prefix)
+    elements += [
+        element("Tag", None, element("Key", name), element("Value", value))
+        for name, value in chosen.tags
+    ]
+    return elements + _given(
+        ObjectSizeGreaterThan=chosen.larger_than, ObjectSizeLessThan=chosen.smaller_than
+    )
+
+
+def _given(**values: object) -> list[str]:
+    """Return an element for each value that is not None."""
+    return [element(name, value) for name, value in values.items() if value is not None]
+
+
+def _malformed(detail: str) -> S3Error:
+    return S3Error(400, "MalformedXML", detail)
+
+
+def _invalid(detail: str) -> S3Error:
+    return S3Error(400, "InvalidArgument", detail)

@@ -1,0 +1,1 @@
+"""Requests to another S3 store, and what this node learns about that store."""

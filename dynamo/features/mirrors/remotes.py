@@ -1,0 +1,88 @@
+"""The remotes of a cluster. All members replicate them, as they do access keys."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import msgspec
+
+from dynamo.errors import NoSuchBucket, NotOffered, NotReady
+from dynamo.features.mirrors.rules.mirrors import REMOTE_MARK, Remote
+from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
+from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
+from dynamo.text.keys import StoreKey
+
+_BEFORE_TOKEN = "\0"
+"""Parts the secret of a temporary key from its session token, which are sealed together."""
+
+_remote = msgspec.msgpack.Decoder(Remote)
+
+
+def read_remotes(table: BucketTable) -> dict[str, Remote]:
+    """Return the remotes that a node knows, sorted by name."""
+    entries = [state for name, state in table.states.items() if name.startswith(REMOTE_MARK)]
+    return {
+        entry.name.removeprefix(REMOTE_MARK): _remote.decode(entry.properties.entry)
+        for entry in sorted(entries, key=lambda entry: entry.name)
+        if entry.is_there
+    }
+
+
+@attrs.define(eq=False)
+class Remotes:
+    """The part of a node that stores and finds remotes."""
+
+    buckets: BucketCoordinator
+    sealing: SealingKeys
+    _all: tuple[str, dict[str, Remote]] = ("", {})
+    """The digest of the table of buckets, and the remotes that it had then."""
+
+    def all(self) -> dict[str, Remote]:
+        """Return the remotes by name."""
+        table = self.buckets.buckets
+        if self._all[0] != table.digest():
+            self._all = table.digest(), read_remotes(table)
+        return self._all[1]
+
+    async def with_secret(self, remote: Remote, secret: str, session_token: str = "") -> Remote:
+        """Return a remote with the secret of its key, which no other address can use."""
+        if not secret:
+            return remote
+        if session_token:
+            self._require(TWIN_TRIES, "Temporary keys need release 0.4")
+            secret += _BEFORE_TOKEN + session_token
+        nonce = self.sealing.random_bytes(NONCE_BYTES)
+        sealed = seal(await self.sealing.make(), remote.url, secret, nonce)
+        return msgspec.structs.replace(remote, secret=sealed)
+
+    def secret_of(self, remote: Remote) -> StoreKey:
+        """Return the key of a remote. Raise `NotReady` if this node cannot decrypt it."""
+        if not remote.secret:
+            return StoreKey(remote.key_id, "")
+        for key in self.sealing.all():
+            if (text := unseal(key, remote.url, remote.secret)) is not None:
+                secret, _, session_token = text.partition(_BEFORE_TOKEN)
+                return StoreKey(remote.key_id, secret, session_token)
+        raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
+
+    def _require(self, version: int, what: str) -> None:
+        if older := self.buckets.view.protocol.members_before(version):
+            hosts = ", ".join(hosts_of(older))
+            raise NotOffered(f"{what} or later on all nodes. Upgrade {hosts}.")
+
+    async def store(self, name: str, remote: Remote) -> None:
+        """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
+        self._require(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
+        content = BucketProperties(entry=msgspec.msgpack.encode(remote))
+        await self.buckets.make(REMOTE_MARK + name, content, change=True)
+
+    async def remove(self, name: str) -> None:
+        """Forget a remote, if there is one with this name. Raises `QuorumNotMet`."""
+        with suppress(NoSuchBucket):
+            await self.buckets.delete(REMOTE_MARK + name)

@@ -1,0 +1,193 @@
+"""The API for remotes, the stores to which mirrors may copy. Only the admin names an address."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, TypeVar
+
+import attrs
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import replace
+
+from dynamo.errors import NoSuchBucket, Refused
+from dynamo.features.deliveries.rules.addresses import parse_url
+from dynamo.features.deliveries.trust import read_authorities
+from dynamo.features.mirrors.rules.mirrors import (
+    Remote,
+    bad_mirror,
+    check_bucket_there,
+    check_remote_name,
+)
+from dynamo.features.mirrors.service import Mirrors
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, Returned, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.model.names import check_bucket, check_prefix
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.text.keys import StoreKey
+from dynamo.text.pem import read_certificates
+from dynamo.text.values import RATE
+
+BODY_BYTES_MAX = 32 * 1024
+RATE_MIN = 10_000
+"""The lowest limit of a bandwidth, in bytes per second. Slower requests would time out."""
+
+REMOTE_FAILED = Refused("remote_failed", "The other store cannot be used.")
+
+_NAME: Named = {"name": about(str, "The name of a remote.")}
+T = TypeVar("T")
+
+
+class _NewRemote(msgspec.Struct, forbid_unknown_fields=True):
+    """Another S3 store. If the remote exists, a field that is left out stays as it is."""
+
+    url: Annotated[str, Meta(max_length=1000)]
+    """The address of its S3 API, without a path."""
+
+    key_id: Annotated[str, Meta(max_length=255)] | UnsetType = UNSET
+    """The id of an access key of that store, "" if it needs none."""
+
+    secret: str = ""
+    session_token: str = ""
+    """The third part of a temporary key."""
+
+    region: str | UnsetType = UNSET
+    """That of a new remote is us-east-1."""
+
+    ca: str | UnsetType = UNSET
+    """The certificates to trust, in PEM. "" stands for those of the system."""
+
+    bytes_per_second: Annotated[int, RATE, Meta(ge=RATE_MIN, le=10**15)] | UnsetType | None = UNSET
+    """The bandwidth of each mirror. null takes the limit away."""
+
+    only_for: str | None = None
+    """`BUCKET/BUCKET THERE` allows the remote for that mirror alone. The store is tried first."""
+
+    prefix: str = ""
+    """The prefix with which the store is tried."""
+
+
+class RemoteJson(msgspec.Struct):
+    """A remote, without its secret."""
+
+    name: str
+    url: str
+    region: str
+    key_id: str | None
+    bytes_per_second: int | None
+    only_for: str | None
+
+
+class _Remotes(msgspec.Struct):
+    """All remotes, by name."""
+
+    remotes: list[RemoteJson]
+
+
+@attrs.define(eq=False)
+class RemotesApi:
+    """The routes below `/v1/remotes`."""
+
+    mirrors: Mirrors
+
+    app = ApiRoutes()
+
+    @app.route("/v1/remotes", methods=["GET"])
+    @describe("Mirrors", answers={200: _Remotes})
+    def list_remotes(self, request: Request) -> Answer:
+        """List the stores to which mirrors may copy."""
+        read_query(request, NO_PARAMETERS)
+        remotes = self.mirrors.remotes.all()
+        return json_answer(_Remotes([_describe(*each) for each in remotes.items()]))
+
+    @app.route("/v1/remotes/<name>", methods=["PUT"])
+    @describe(
+        "Mirrors",
+        path=_NAME,
+        body=_NewRemote,
+        answers={200: RemoteJson},
+        errors=(NoSuchBucket, REMOTE_FAILED),
+    )
+    async def put_remote(self, request: Request, name: str) -> Answer:
+        """Allow a store for mirrors, or change a remote."""
+        wanted, mirrors = await read_json(request, _NewRemote, BODY_BYTES_MAX), self.mirrors
+        known = mirrors.remotes.all().get(check_remote_name(name))
+        remote = await self._make_remote(wanted, known)
+        if wanted.only_for is not None:
+            bucket, _, there = wanted.only_for.partition("/")
+            source = await mirrors.coordinator.find_bucket(check_bucket(bucket))
+            remote = replace(remote, only_for=wanted.only_for, bucket_id=source.bucket_id)
+            route = name, check_bucket_there(there), check_prefix(wanted.prefix)
+            await mirrors.try_route(source, route, remote)
+        await mirrors.remotes.store(name, remote)
+        return json_answer(_describe(name, remote))
+
+    @app.route("/v1/remotes/<name>", methods=["DELETE"])
+    @describe("Mirrors", path=_NAME, answers={204: Returned(text="The remote is forgotten.")})
+    async def delete_remote(self, request: Request, name: str) -> Answer:
+        """Forget a remote and its key. Its mirrors stop, and the copies stay."""
+        read_query(request, NO_PARAMETERS)
+        await self.mirrors.remotes.remove(check_remote_name(name))
+        return Answer(204, [])
+
+    async def _make_remote(self, wanted: _NewRemote, known: Remote | None) -> Remote:
+        """Return a new remote, or `known` with the fields that the client has named."""
+        try:
+            url = parse_url(wanted.url)
+        except ValueError as error:
+            raise bad_mirror(f"The URL {error}.") from None
+        if url.path != "/":
+            raise bad_mirror("The URL of a remote has no path. A mirror names its bucket there.")
+        ca = wanted.ca
+        try:
+            if ca:
+                ca = read_certificates(ca.encode())
+                read_authorities(ca)
+        except ValueError as error:
+            raise bad_mirror(f"ca {error}.") from None
+        old = known or Remote(url=url.origin)
+        remote = replace(
+            old,
+            url=url.origin,
+            region=_named(wanted.region, old.region),
+            ca=_named(ca, old.ca),
+            bytes_per_s=_named(wanted.bytes_per_second, old.bytes_per_s) or 0,
+        )
+        if not re.fullmatch(r"[\w-]{1,64}", remote.region, re.ASCII):
+            raise bad_mirror("A region has letters, digits and hyphens, as in eu-west-1.")
+        if wanted.key_id is UNSET and not (wanted.secret or wanted.session_token):
+            if old.key_id and old.url != remote.url:
+                raise bad_mirror("A key is not sent to a new address unasked. Give the key again.")
+            return remote
+        key_id = _named(wanted.key_id, "")
+        _check_key(StoreKey(key_id, wanted.secret, wanted.session_token))
+        remote = replace(remote, key_id=key_id, secret=b"")
+        return await self.mirrors.remotes.with_secret(remote, wanted.secret, wanted.session_token)
+
+
+def _check_key(key: StoreKey) -> None:
+    """Raise `BadRequest` unless a key is empty, or a request can be signed with it."""
+    if any(key) and not (key.id and key.secret):
+        raise bad_mirror("A key has an id and a secret. Give both, as key_id and secret.")
+    if "," in key.id or not key.id.isprintable():
+        raise bad_mirror("key_id has a comma or a control character, which no signature can carry.")
+    if "\0" in key.secret or not re.fullmatch("[!-~]*", key.session_token):
+        raise bad_mirror("secret or session_token has a character that no key has. Copy it again.")
+
+
+def _named(value: T | UnsetType, old: T) -> T:
+    return old if value is UNSET else value
+
+
+def _describe(name: str, remote: Remote) -> RemoteJson:
+    return RemoteJson(
+        name=name,
+        url=remote.url,
+        region=remote.region,
+        key_id=remote.key_id or None,
+        bytes_per_second=remote.bytes_per_s or None,
+        only_for=remote.only_for or None,
+    )

@@ -1,0 +1,120 @@
+"""The form and the rights that an offer needs. Its sender is a client, and no trusted member."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import parse_qsl
+
+import msgspec
+
+from dynamo.errors import BadRequest
+from dynamo.features.access.rules.signature_v4 import CLOCK_S
+from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
+from dynamo.features.object_lock.rules import LEGAL_HOLD, RETENTION, least_stamp
+from dynamo.features.s3.tag_rules import TAGS, encode_tags
+from dynamo.features.versioning.rules.file_versions import DELETE_MARKER, NULL, is_id, stamp_of
+from dynamo.kernel.model.documents import Document, join_documents
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.names import check_key
+from dynamo.kernel.model.parts import PARTS_META, decode_parts
+
+HEADERS_BYTES_MAX = 32 * 1024
+"""Size of the metadata of a file. No API of this store takes as much."""
+
+PIECES_MAX = 10_000
+
+_ETAG = re.compile(r"[0-9a-f]{0,64}(-[0-9]{1,5})?")
+_BASE64 = "[A-Za-z0-9+/]{4,200}={0,2}"
+_META = re.compile(
+    r"[!#-'*+.^_`|~0-9A-Za-z-]*\n.*"
+    r"|:(cache-control|expires|content-(disposition|encoding|language))\n.*"
+    rf"|::checksum-[a-z0-9]{{3,12}}\n{_BASE64}(-[0-9]{{1,5}})?"
+    rf"|::content-key\ncustomer {_BASE64}"
+    r"|::parts\n[0-9]{1,5} [0-9]{1,7}"
+    r"|::(?!checksum-|content-key|parts)[a-z-]{1,30}\n[\w -]{0,100}",
+    re.DOTALL,
+)
+"""Matches the name of some metadata, a line feed, and its value."""
+
+_LOCKS = {
+    RETENTION: re.compile(r"((GOVERNANCE|COMPLIANCE) [0-9]{1,15})?"),
+    LEGAL_HOLD: re.compile("(ON|OFF)?"),
+}
+_ACTIONS = {
+    TAGS: "PutObjectTagging",
+    RETENTION: "PutObjectRetention",
+    LEGAL_HOLD: "PutObjectLegalHold",
+}
+_YEAR_10000_MS = 253_402_300_800_000
+_NONCE_BYTES = (0, 8)
+_KEY_BYTES = (0, 32)
+
+
+def check_offer(offer: Offer, now_ms: int) -> None:
+    """Raise `BadRequest` unless this store could have made the state that an offer describes."""
+    check_key(offer.key)
+    if not is_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
+        raise bad_offer("The id or the ETag of the version is not valid.")
+    latest = (now_ms + CLOCK_S * 1000) << LOGICAL_BITS
+    if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > latest:
+        raise bad_offer("The file was written in the future. Set the clocks of both clusters.")
+    if offer.stamp < (not offer.is_deleted):
+        raise bad_offer("The version has no time.")
+    headers = [f"{name}\n{text}" for name, text in offer.meta.items()]
+    is_valid = all(map(_META.fullmatch, headers)) and "\n" not in "".join(offer.meta)
+    if not is_valid or len(offer.content_type) + sum(map(len, headers)) > HEADERS_BYTES_MAX:
+        raise bad_offer("The metadata of the file is not valid.")
+    if join_documents(offer.notes) != offer.notes or not all(
+        _is_note(note, latest) for note in offer.notes
+    ):
+        raise bad_offer("The tags or the locks of the file are not valid.")
+    if not _is_content(offer):
+        raise bad_offer("The content of the file is not as the offer describes it.")
+
+
+def list_actions(offer: Offer) -> list[str]:
+    """Return the actions of S3 by which a client would store what a valid offer describes."""
+    if offer.is_deleted:
+        return ["DeleteObject" if offer.version_id == NULL else "DeleteObjectVersion"]
+    action = "DeleteObject" if DELETE_MARKER in offer.meta else "PutObject"
+    return [action, *(_ACTIONS[note.name] for note in offer.notes)]
+
+
+def _is_note(note: Document, latest: int) -> bool:
+    if note.name == TAGS:
+        encode_tags(parse_qsl(note.text, keep_blank_values=True))
+        return 0 <= note.stamp <= latest and len(note.text) <= HEADERS_BYTES_MAX
+    if note.name not in _LOCKS or not _LOCKS[note.name].fullmatch(note.text):
+        return False
+    if note.name == LEGAL_HOLD:
+        return 0 <= note.stamp <= latest
+    # The stamp of a retention may lie far ahead, and those that replace it lie behind that.
+    highest = least_stamp(RETENTION, f"COMPLIANCE {_YEAR_10000_MS}")
+    return 0 <= note.stamp <= highest and int(note.text.partition(" ")[2] or 0) < _YEAR_10000_MS
+
+
+def _is_content(offer: Offer) -> bool:
+    if offer.is_deleted:
+        return not (offer.size or offer.meta or offer.notes or offer.body or offer.content_id)
+    if len(offer.content_key) not in _KEY_BYTES or not 0 <= offer.pieces <= PIECES_MAX:
+        return False
+    if offer.body is not None:
+        is_whole = not offer.content_id and PARTS_META not in offer.meta
+        return is_whole and len(offer.body) == offer.size <= BODY_BYTES_MAX
+    if not offer.content_id or PARTS_META not in offer.meta:
+        return not offer.part_list
+    try:
+        parts = decode_parts(offer.part_list)
+    except msgspec.MsgspecError:
+        return False
+    return (
+        offer.meta[PARTS_META] == f"{len(parts)} {len(offer.part_list)}"
+        and len(offer.part_list) < BODY_BYTES_MAX
+        and sum(part.size for part in parts) == offer.size
+        and all(part.size >= 0 and len(part.nonce) in _NONCE_BYTES for part in parts)
+    )
+
+
+def bad_offer(detail: str) -> BadRequest:
+    """Return the error for an offer that cannot be taken."""
+    return BadRequest("bad_offer", detail)

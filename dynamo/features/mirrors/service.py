@@ -1,0 +1,133 @@
+"""The mirrors of all buckets, as the followers of the feed and the APIs see them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+
+import attrs
+import msgspec
+
+from dynamo.errors import Refused
+from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
+from dynamo.features.deliveries.targets import DeliveryFailed
+from dynamo.features.feed.rules.changes import EVERYTHING
+from dynamo.features.mirrors.copier import Abilities, Copier, prepare
+from dynamo.features.mirrors.memory import MirrorMemory
+from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket
+from dynamo.features.mirrors.remotes import Remotes
+from dynamo.features.mirrors.rules.mirrors import MirrorRule, Remote, mirrors_of
+from dynamo.features.mirrors.sending import MirrorSender
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.bucket import Bucket
+
+AT_ONCE = 8
+"""Files, or batches of small ones, that a member sends to one remote at the same time."""
+
+TIMEOUT_S = 30.0
+"""Seconds for which a remote may be silent."""
+
+COPIERS_MAX = 64
+"""Copiers that are kept, so that the follower and a verification share one bandwidth."""
+
+
+@attrs.define(eq=False)
+class Mirrors:
+    """The part of a node that copies buckets to remotes. This is a `TargetKind`."""
+
+    coordinator: Coordinator
+    outbound: Outbound
+    keep_s: float
+    remotes: Remotes = attrs.field(init=False)
+    _copiers: dict[tuple[bytes, str, Remote], Copier] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.remotes = Remotes(self.coordinator.buckets, self.coordinator.encryption.sealing)
+
+    @property
+    def kind(self) -> Kind:
+        return "copy"
+
+    @property
+    def at_once(self) -> Mapping[str, int]:
+        """Return the names of the remotes, each with the number of calls that may run at once."""
+        return dict.fromkeys(self.remotes.all(), AT_ONCE)
+
+    def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
+        """Yield the delivery of each mirror of a bucket that is switched on."""
+        for mirror in mirrors_of(bucket.properties):
+            if mirror.is_enabled:
+                yield self.delivery_of(bucket, mirror)
+
+    def delivery_of(self, bucket: Bucket, mirror: MirrorRule) -> Delivery:
+        """Return the delivery of a mirror."""
+        remote = self.remotes.all().get(mirror.remote)
+        is_allowed = remote is None or remote.is_for(bucket, mirror.bucket)
+        own_url = remote.url if remote is not None and is_allowed and remote.only_for else ""
+        return Delivery(
+            kind="copy",
+            # A remote that is not for this mirror is no better than one that does not exist.
+            target=mirror.remote if is_allowed else f"{mirror.remote} (not allowed)",
+            # The name of a remote for one mirror is made up by `dynamo mirror add`.
+            title=own_url.partition("://")[2],
+            id=mirror.delivery_id("" if remote is None else remote.url),
+            start=EVERYTHING,
+            created_ms=mirror.begun_ms,
+            prefix=mirror.prefix,
+            with_minor=True,
+            rules=blake2b(
+                msgspec.msgpack.encode([remote, mirror.resumed_ms]), digest_size=8
+            ).hexdigest(),
+        )
+
+    def make_sender(self, bucket: Bucket, delivery: Delivery) -> MirrorSender:
+        """Return the sender of a delivery."""
+        for mirror in mirrors_of(bucket.properties):
+            if self.delivery_of(bucket, mirror).id == delivery.id:
+                return MirrorSender(self.find_copier(bucket, mirror))
+        raise DeliveryFailed("The mirror was changed.", is_down=True)
+
+    def find_copier(self, bucket: Bucket, mirror: MirrorRule) -> Copier:
+        """Return the copier of a mirror. Raise `DeliveryFailed` if its remote is gone."""
+        remote = self.remotes.all().get(mirror.remote)
+        if remote is None or not remote.is_for(bucket, mirror.bucket):
+            why = f"No operator has allowed the remote {mirror.remote!r} for this mirror."
+            raise DeliveryFailed(why, is_down=True)
+        # With a new key, a copier goes on with its uploads. Temporary keys change every hour.
+        keyless = msgspec.structs.replace(remote, key_id="", secret=b"")
+        name = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless)
+        if name not in self._copiers:
+            if len(self._copiers) >= COPIERS_MAX:
+                del self._copiers[next(iter(self._copiers))]
+            target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
+            place = remote.url, mirror.bucket, mirror.prefix
+            memory = MirrorMemory(self.coordinator, bucket.name, place)
+            self._copiers[name] = Copier(
+                self.coordinator, bucket, mirror, target, memory, self.keep_s
+            )
+        self._copiers[name].target.remote = remote
+        return self._copiers[name]
+
+    async def try_route(
+        self, source: Bucket, route: tuple[str, str, str], remote: Remote
+    ) -> Abilities:
+        """Return what the bucket of a `MirrorRule.route` can do. If it is missing, make it."""
+        name, there, prefix = route
+        target = self.open_bucket(remote, there, prefix)
+        try:
+            return await prepare(self.coordinator, source, name, target)
+        except DeliveryFailed as error:
+            raise Refused("remote_failed", f"{remote.url} cannot be used. {error}") from None
+
+    def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucket:
+        """Return a bucket at a remote. Raise `ValueError` if its URL or `ca` is not valid."""
+        return RemoteBucket(
+            client=self.outbound.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
+            remote=remote,
+            find_secret=self.remotes.secret_of,
+            name=name,
+            prefix=prefix,
+            clock=self.outbound.reactor,
+            wall_ms=self.coordinator.writer.wall_ms,
+        )

@@ -1,0 +1,148 @@
+"""Compares a bucket with a mirror for the commands, and puts what differs into words."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import attrs
+
+from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.session import Session
+from dynamo.client.terminal import Bar
+from dynamo.client.words import number, plural, printable
+
+Json = Mapping[str, Any]
+
+_DIFFERENCES = {
+    "missing": "has no copy",
+    "different": "has another copy",
+    "partial": "has an incomplete copy",
+    "extra": "exists only there",
+    "newer": "is newer there",
+    "failed": "fails",
+}
+
+
+def path_of(mirror: Json) -> str:
+    """Return the path of a mirror in the API."""
+    return f"/v1/buckets/{quoted(mirror['bucket'])}/mirrors/{quoted(mirror['id'])}"
+
+
+def compare(
+    session: Session, client: NodeClient, mirror: Json, depth: str, *, repair: bool = False
+) -> Iterator[Json]:
+    """Yield the pages of a verification, and show how far it is."""
+    after, files = "", 0
+    with Bar(session.timing, hidden=session.as_json) as bar:
+        while after is not None:
+            body = {"after": after, "repair": repair} | (
+                {} if depth == "headers" else {"depth": depth}
+            )
+            page = client.ask("POST", f"{path_of(mirror)}/verify", body=body).json()
+            after, files = page["next"], files + page["files"]
+            bar.show(f"{plural(files, 'file')} compared")
+            yield page
+
+
+def explain_difference(found: Json) -> str:
+    """Return a line about a file that differs."""
+    text = f"{found['key']} {_DIFFERENCES.get(found['difference'], 'differs')}"
+    reason = found["reason"] or ("It may be the last copy." if found.get("risk") else "")
+    return printable(text + (": mended" if found["mended"] else f": {reason}" if reason else ""))
+
+
+def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
+    """Return the question to ask before a repair, or "" if it would only add copies."""
+    counts, files = Counter[str](), 0
+    for page in compare(session, client, mirror, "headers"):
+        files += page["files"]
+        counts.update(
+            each["difference"] for each in page["differences"] if each.get("risk") != "lost"
+        )
+    harm = _name_harm(counts["different"] + counts["newer"] + counts["partial"], counts["extra"])
+    where = f"{printable(mirror['url'])}, of {plural(files, 'file')} in all"
+    return harm and f"A repair {harm} in {where}. They may be the last copies. Go on?"
+
+
+def describe_decision(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
+    """Return the question to ask before a decision, or "" if it would concern no file."""
+    field = "risk" if decision == "fetch" else "held"
+    pages = compare(session, client, mirror, "listing")
+    counts = Counter(
+        each["difference"] in ("extra", "kept")
+        for page in pages
+        for each in page["differences"]
+        if each[field]
+    )
+    both, only_there, url = counts[False], counts[True], printable(mirror["url"] or "")
+    if not counts:
+        return ""
+    if decision == "fetch":
+        text = f"This brings {plural(both + only_there, 'file')} here from {url}."
+        if both:
+            text += (
+                f" For {number(both)}, this side has another content. If that is older, it is "
+                "replaced. If it is newer, both stay, and the other is named with `.from-mirror`."
+            )
+        return f"{text} Go on?"
+    harm = _name_harm(both, only_there if mirror["deletes"] else 0)
+    if not harm:
+        return f"The mirror will no longer guard {plural(only_there, 'file')} in {url}. Go on?"
+    return f"This {harm} in {url}. They may be the last copies. Go on?"
+
+
+def _name_harm(overwritten: int, deleted: int) -> str:
+    counts = (("overwrites", overwritten), ("deletes", deleted))
+    return " and ".join(f"{verb} {plural(count, 'file')}" for verb, count in counts if count)
+
+
+@attrs.define
+class VerifiedSums:
+    """The sums of a verification."""
+
+    files: int = 0
+    mended: int = 0
+    left: int = 0
+    at_risk: int = 0
+    partial: int = 0
+    kept: int = 0
+    unread: int = 0
+
+    def add(self, page: Json) -> None:
+        """Count a page."""
+        left = [each for each in page["differences"] if not each["mended"]]
+        self.files += page["files"]
+        self.mended += len(page["differences"]) - len(left)
+        self.left += len(left)
+        self.at_risk += sum(bool(each.get("risk")) for each in left)
+        self.partial += sum(each["difference"] == "partial" for each in left)
+        self.kept += page.get("kept", 0)
+        self.unread += page.get("unread", 0)
+
+    def sum_up(self, *, has_read: bool, has_repaired: bool) -> str:
+        """Return the last line."""
+        sentences = [f"Compared {plural(self.files, 'file')}{' with contents' * has_read}."]
+        if self.mended:
+            sentences.append(f"Mended {self.mended}.")
+        if self.kept:
+            files = plural(self.kept, "file")
+            sentences.append(f"The other side keeps more of {files}, as deletes are not copied.")
+        if self.unread:
+            versions = plural(self.unread, "version")
+            sentences.append(f"The content of {versions} under keys of clients was not read.")
+        if not self.left:
+            is_whole = not (self.kept or self.unread)
+            return " ".join([*sentences, "All are equal." if is_whole else "All else is equal."])
+        sentences.append(f"Not equal: {self.left}.")
+        if self.at_risk:
+            sentences.append(
+                f"The other side may have the last copy of {number(self.at_risk)}. `dynamo mirror "
+                "resume` brings these here with --fetch, or gives them up with --overwrite."
+            )
+        elif self.partial == self.left:
+            sentences.append("The contents are there. If the store takes the rest, use --repair.")
+        elif not has_repaired:
+            sentences.append("--repair makes the copies like the files here, and asks first.")
+        return " ".join(sentences)

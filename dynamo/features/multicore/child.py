@@ -1,0 +1,119 @@
+"""One process of a host as the supervisor sees it, from its start to its end."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import attrs
+from twisted.internet.error import ProcessExitedAlready
+from twisted.internet.protocol import ProcessProtocol
+from twisted.python.failure import Failure
+
+import dynamo
+from dynamo.features.multicore import supervisor_messages
+from dynamo.features.multicore.log_relay import LogRelay
+
+
+@attrs.define(eq=False)
+class Child(ProcessProtocol):
+    """The process `index` of a host. `on_change` is called after each report and at its end."""
+
+    index: int
+    relay: LogRelay
+    on_change: Callable[[Child], None]
+
+    status: supervisor_messages.ProcessStatus | None = None
+    """The last status, None until the member has started."""
+
+    refusal: str = ""
+    left: supervisor_messages.Left | None = None
+
+    end: str = ""
+    """How the process has ended, in words. It is "" while the process runs."""
+
+    is_finished: bool = False
+    """True if the process stops, and has answered its last client."""
+
+    silent_looks: int = 0
+    """Looks of the supervisor since the last report."""
+
+    _orders: dict[type[supervisor_messages.Order], supervisor_messages.Order] = attrs.field(
+        factory=dict
+    )
+    """The last order of each kind."""
+
+    _decoder: supervisor_messages.Decoder = attrs.field(factory=supervisor_messages.Decoder)
+    _process: Any = None
+
+    def spawn(self, reactor: Any) -> None:
+        """Start the process, with the code of this one. It waits for the order `Start`."""
+        code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
+        path = sys.path if code in sys.path else [code, *sys.path]
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
+        environment.pop("NOTIFY_SOCKET", None)
+        # Without the columns of its source code, each process needs less memory.
+        python = [sys.executable, "-P", "-X", "no_debug_ranges"]
+        words = [*python, "-m", "dynamo.features.multicore", str(os.getpid()), f"{self.index + 1}"]
+        pipes = {
+            supervisor_messages.ORDERS: "w",
+            1: "r",
+            supervisor_messages.LOG: "r",
+            supervisor_messages.REPORTS: "r",
+        }
+        self._process = reactor.spawnProcess(self, words[0], words, environment, childFDs=pipes)
+
+    @property
+    def is_serving(self) -> bool:
+        """True if the member has started, and does not stop."""
+        return self.status is not None and not (self.is_finished or self.left or self.end)
+
+    @property
+    def is_ready(self) -> bool:
+        """True if the member can serve clients."""
+        return self.is_serving and self.status is not None and self.status.why_not_ready is None
+
+    def has_order(self, order: supervisor_messages.Order) -> bool:
+        """Return True if this is the last order of its kind."""
+        return self._orders.get(type(order)) == order
+
+    def order(self, order: supervisor_messages.Order) -> None:
+        """Send an order, unless the process has it already."""
+        if not (self.has_order(order) or self.end):
+            self._orders[type(order)] = order
+            self._process.writeToChild(
+                supervisor_messages.ORDERS, supervisor_messages.encode(order)
+            )
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal, unless the process has ended."""
+        with suppress(ProcessExitedAlready):
+            self._process.signalProcess(int(number))
+
+    def childDataReceived(self, childFD: int, data: bytes) -> None:
+        if childFD != supervisor_messages.REPORTS:
+            self.relay.feed(self.index, data)
+            return
+        self.silent_looks = 0
+        for report in self._decoder.feed(data):
+            if isinstance(report, supervisor_messages.ProcessStatus):
+                self.status = report
+            elif isinstance(report, supervisor_messages.CannotStart):
+                self.refusal = report.why
+            elif isinstance(report, supervisor_messages.Left):
+                self.left = report
+            else:
+                self.is_finished = True
+        self.on_change(self)
+
+    def processEnded(self, reason: Failure) -> None:
+        self.relay.feed(self.index, b"\n")
+        ended: Any = reason.value
+        self.end = f"with status {ended.exitCode}"
+        if ended.signal:
+            self.end = f"by signal {ended.signal} ({signal.strsignal(ended.signal)})"
+        self.on_change(self)

@@ -1,0 +1,76 @@
+"""The data directories of the further members of a host, which lie in that of the first.
+
+A directory is only deleted if other members have all its data. It may be a disk of its own, so its
+content goes first.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+from dynamo.features.multicore.member_settings import member_directory
+from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.kernel.storage.disk.files import sync_directory
+from dynamo.kernel.storage.disk.set_aside import has_entries
+
+HANDED_OVER = "handed_over"
+"""The file that says that a directory is to be deleted. It is deleted last."""
+
+KEPT = "removed"
+"""The name of the folders in a directory with the data of members that were removed."""
+
+_FOLDERS = ("chunks", "store")
+_PARTS = (*_FOLDERS, "members", "members.new")
+"""All that a further member stores in its directory."""
+
+
+def find_used(data_dir: Path) -> set[int]:
+    """Return the indexes of the further members that have data in the host's directory."""
+    folders = {index: member_directory(data_dir, index) for index in range(1, PROCESSES_MAX)}
+    return {
+        index
+        for index, folder in folders.items()
+        if is_handed_over(folder) or any(has_entries(folder / part) for part in _FOLDERS)
+    }
+
+
+def is_handed_over(folder: Path) -> bool:
+    """Return True if a member's directory is to be deleted, or its deletion was interrupted."""
+    return os.path.exists(folder / HANDED_OVER)
+
+
+def note_handed_over(folder: Path) -> None:
+    """Note that the directory of a member can be deleted."""
+    (folder / HANDED_OVER).touch()
+    sync_directory(str(folder))
+
+
+def delete(folder: Path) -> None:
+    """Delete the directory of a member that has handed over its data. This may take long."""
+    note_handed_over(folder)
+    for path in (folder / part for part in _PARTS):
+        if path.is_dir():
+            for inner in path.iterdir():
+                shutil.rmtree(inner) if inner.is_dir() else inner.unlink()
+            with suppress(OSError):  # It may be a link or a disk of its own.
+                path.rmdir()
+        else:
+            path.unlink(missing_ok=True)
+    sync_directory(str(folder))
+    (folder / HANDED_OVER).unlink()
+    with suppress(OSError):
+        folder.rmdir()
+
+
+def set_aside(folder: Path) -> Path:
+    """Move the data of a member out of the way of a new one. Return the folder that has it now."""
+    kept = next(path for n in count(1) if not (path := folder / f"{KEPT}-{n}").exists())
+    kept.mkdir()
+    for part in _PARTS:
+        with suppress(FileNotFoundError):
+            (folder / part).rename(kept / part)
+    return kept

@@ -1,0 +1,63 @@
+"""The problems of a host: those that this process finds, and those that only the others know."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+
+from dynamo.features.multicore.problem_rules import Found, is_unknown_to_others, merge_problems
+from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.kernel.hosts import index_of
+from dynamo.log import make_logger
+from dynamo.ops.problems.rules.cluster_rules import urgency
+
+ASK_S = 2.0
+"""Seconds after which a stream of events has the other processes asked again."""
+
+STALE_S = 10.0
+"""Seconds after which their answers are not used any more."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class HostProblems:
+    """The problems of all processes of this host, the worst first."""
+
+    processes: OwnProcesses
+    own: Callable[[], list[Found]]
+    """Returns the problems that this process finds."""
+
+    _heard: dict[str, list[Found]] = attrs.field(factory=dict)
+    _asked_at: float = -inf
+
+    def __attrs_post_init__(self) -> None:
+        self.processes.answer("problems", self._tell)
+
+    async def refresh(self) -> None:
+        """Ask the other processes for their problems."""
+        self._asked_at = self.processes.clock.seconds()
+        answers = await self.processes.ask(self.processes.others(), "problems")
+        self._heard = {n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()}
+
+    def latest(self) -> list[Found]:
+        """Return the problems without waiting. If the answers are old, ask for the next call."""
+        age = self.processes.clock.seconds() - self._asked_at
+        if age >= STALE_S:
+            self._heard = {}
+        if age >= ASK_S:
+            Deferred.fromCoroutine(self.refresh()).addErrback(
+                lambda failure: log.failure("The problems of a process were not read", failure)
+            )
+        if not self._heard:
+            return self.own()
+        found = {**self._heard, self.processes.me: self.own()}
+        merged = merge_problems(found[name] for name in sorted(found, key=index_of))
+        return sorted(merged, key=lambda each: urgency(each[0]))
+
+    async def _tell(self, _: str) -> bytes:
+        return msgspec.json.encode([each for each in self.own() if is_unknown_to_others(each[0])])

@@ -1,0 +1,103 @@
+"""The one log of a host.
+
+Each process writes its log as JSON to a pipe. The supervisor logs the lines again as its own, so
+they have its format and go to its file, terminal or syslog.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import OrderedDict
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any
+
+import attrs
+from twisted.logger import LogLevel
+
+from dynamo.kernel.membership.stories import without_measures
+
+REPEATED_S = 30.0
+"""Seconds for which a line is left out if another process has logged the same."""
+
+REMEMBERED_MAX = 1000
+LINE_BYTES_MAX = 1024 * 1024
+"""Bytes after which a line is cut in two."""
+
+
+@attrs.frozen
+class _Traceback:
+    """A traceback of another process, with the method by which logs read it from a `Failure`."""
+
+    text: str
+
+    def getTraceback(self) -> str:
+        return self.text
+
+
+class LogRelay:
+    """Passes the lines of all processes to `publish`, which takes events of `twisted.logger`.
+
+    `wall_clock()` returns seconds since the epoch.
+    """
+
+    def __init__(self, publish: Callable[[Any], object], wall_clock: Callable[[], float]) -> None:
+        self._publish, self._wall_clock = publish, wall_clock
+        self._unfinished: dict[int, bytes] = {}
+        self._told: OrderedDict[str, tuple[int, float]] = OrderedDict()
+        """For the latest messages, the process that has logged each, and when."""
+        self.least = LogLevel.debug
+        """The lowest level that is passed on."""
+
+    def feed(self, index: int, data: bytes) -> None:
+        """Log the lines of a process that are complete with these bytes."""
+        *lines, rest = (self._unfinished.pop(index, b"") + data).split(b"\n")
+        if len(rest) > LINE_BYTES_MAX:
+            lines.append(rest)
+        else:
+            self._unfinished[index] = rest
+        for line in filter(None, lines):
+            event = self._read(line)
+            level = event["log_level"]
+            if level >= LogLevel.error or (
+                level >= self.least and not self._is_repeated(index, event)
+            ):
+                form = "[process {process}] {log_message}"
+                self._publish({**event, "log_format": form, "process": index + 1})
+
+    def _read(self, line: bytes) -> dict[str, Any]:
+        try:
+            told = json.loads(line)
+            event = {
+                **told.get("fields", {}),
+                "log_time": datetime.fromisoformat(told["time"]).timestamp(),
+                "log_level": LogLevel.lookupByName(told["level"]),
+                "log_namespace": told["logger"],
+                "log_message": told["message"],
+                "commands": told.get("commands", ()),
+            }
+        except (ValueError, KeyError, AttributeError):
+            # Python or a library has written this, for example just before a crash.
+            return {
+                "log_time": self._wall_clock(),
+                "log_level": LogLevel.error,
+                "log_namespace": "stderr",
+                "log_message": line.decode(errors="backslashreplace"),
+            }
+        if "traceback" in told:
+            event["log_failure"] = _Traceback(told["traceback"])
+        return event
+
+    def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
+        """Return True if another process has just logged this. All see what other nodes do."""
+        # Each process has its own cause for a happening, such as the member that has told it.
+        message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
+        now = event["log_time"]
+        first, at = self._told.get(message, (index, now))
+        if first != index and abs(now - at) < REPEATED_S:
+            return True
+        self._told[message] = index, now
+        self._told.move_to_end(message)
+        if len(self._told) > REMEMBERED_MAX:
+            self._told.popitem(last=False)
+        return False

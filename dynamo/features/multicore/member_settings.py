@@ -1,0 +1,57 @@
+"""The configuration of each member of a host, made from the configuration of the host.
+
+The first member has the host's name, data directory and cluster port. So a node with one process
+is that member and nothing else. The others get their own, and join through the first.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from dynamo.config.schema import Address, Config
+from dynamo.kernel.hosts import member_name
+
+PORT_STEP = 10
+"""The distance between the cluster ports of a host. The ports between them stay free for other
+nodes on the same machine, which people number 7001, 7002, 7003."""
+
+
+def member_directory(data_dir: Path, index: int) -> Path:
+    """Return the data directory of the process `index` of a host, counted from 0."""
+    return data_dir / f"process-{index + 1}" if index else data_dir
+
+
+def shift_port(address: Address, steps: int) -> Address:
+    """Return the cluster address that is so many steps above the first one of a host."""
+    return address._replace(port=address.port + steps * PORT_STEP)
+
+
+def member_config(host: Config, index: int, steps: int | None = None) -> Config:
+    """Return the configuration of the process `index` of a host, counted from 0.
+
+    The member gets its part of the host's limits. Its cluster port is `steps` above that of the
+    host, or `index` steps if that is None.
+    """
+    node, limits, count = host.node, host.limits, host.node.processes
+    steps = index if steps is None else steps
+    scrub_rate = max(1, host.repair.scrub_bytes_per_second // count)
+    seeds = (host.advertise.cluster,) if index else host.cluster.seeds
+    return replace(
+        host,
+        node=replace(
+            node,
+            name=member_name(node.name, index),
+            data_dir=member_directory(node.data_dir, index),
+        ),
+        listen=replace(host.listen, cluster=shift_port(host.listen.cluster, steps)),
+        advertise=replace(host.advertise, cluster=shift_port(host.advertise.cluster, steps)),
+        cluster=replace(host.cluster, seeds=seeds),
+        limits=replace(
+            limits,
+            memory_bytes=limits.memory_bytes // count,
+            connections=max(1, limits.connections // count),
+        ),
+        repair=replace(host.repair, scrub_bytes_per_second=scrub_rate),
+    )

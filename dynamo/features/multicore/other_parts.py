@@ -1,0 +1,62 @@
+"""The note by which the processes of a host without others miss each other's directories.
+
+An empty member takes its place in the ring, and gets its files from other hosts. If there are none,
+it would answer 404 for its part of the files, although its disk may only be unmounted. So each
+process of such a host names the others in a file, and `dynamo.node.directory_opening` looks there
+before it makes a new store.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from dynamo.config import Config
+from dynamo.features.multicore.member_settings import member_directory
+from dynamo.kernel.hosts import PROCESSES_MAX, hosts_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.disk.files import write_durably
+
+OTHER_PARTS = "other_parts"
+"""The file that names the members whose files have no other copy, one on each line."""
+
+
+def keep_note(config: Config, view: Membership) -> None:
+    """Keep the note of a process up to date from now on."""
+    noted: Layout | None = None
+
+    def note() -> None:
+        nonlocal noted
+        if view.layout is not noted:
+            noted = view.layout
+            write_note(config, noted)
+
+    view.watch_ring(note)
+    note()
+
+
+def write_note(config: Config, layout: Layout) -> None:
+    """Name the other processes if the ring has no other host. Otherwise delete the note."""
+    node, names = config.node, [member.name for member in layout.members]
+    is_part = node.name in names and hosts_of(names) == [node.host]
+    others = [name for name in names if is_part and name != node.name]
+    with suppress(OSError):  # The self-check reports a disk that cannot be written.
+        if not others:
+            (node.data_dir / OTHER_PARTS).unlink(missing_ok=True)
+        elif others != _read_note(node.data_dir):
+            write_durably(str(node.data_dir / OTHER_PARTS), "\n".join([*others, ""]).encode())
+
+
+def is_missed_by_others(config: Config) -> bool:
+    """Return True if another process has noted that this one has the only copies of files."""
+    node = config.node
+    first = node.data_dir.parent if node.process else node.data_dir
+    folders = (member_directory(first, index) for index in range(PROCESSES_MAX))
+    return any(node.name in _read_note(folder) for folder in folders)
+
+
+def _read_note(folder: Path) -> list[str]:
+    with suppress(OSError):
+        return (folder / OTHER_PARTS).read_bytes().decode(errors="replace").splitlines()
+    return []

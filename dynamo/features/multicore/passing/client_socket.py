@@ -1,0 +1,85 @@
+"""The copy of a client's socket that the owner of a file gets from the process with the client."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.interfaces import IDelayedCall, IWriteDescriptor
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from dynamo.http.response_channel import has_ended
+
+PATIENCE_S = 0.1
+"""Seconds without room after which a client counts as slow."""
+
+
+@implementer(IWriteDescriptor)
+class ClientSocket:
+    """The descriptor `handle`, which does not block. `close` has to be called at the end."""
+
+    def __init__(self, handle: int, reactor: Any) -> None:
+        self._handle, self._reactor = handle, reactor
+        self._is_broken = self._has_waited = False
+        self._waiting: tuple[Callable[[bool], None], IDelayedCall] | None = None
+
+    def has_client_left(self) -> bool:
+        """Return True if either side has closed the connection."""
+        client = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 0, self._handle)
+        try:
+            return has_ended(client)
+        finally:
+            client.detach()
+
+    def write(self, *parts: bytes | memoryview) -> bytes:
+        """Write what the kernel takes at once, and return the rest."""
+        sent = 0
+        try:
+            sent = os.writev(self._handle, parts)
+        except OSError as error:
+            self._is_broken = not isinstance(error, BlockingIOError)
+        return b"" if sent == sum(map(len, parts)) else b"".join(parts)[sent:]
+
+    def wait_for_room(self, then: Callable[[bool], None]) -> None:
+        """Call `then` with True when the kernel takes more, or with False if the client is slow or
+        has gone."""
+        self._waiting = then, self._reactor.callLater(PATIENCE_S, self._end_wait, False)
+        self._has_waited = True
+        self._reactor.addWriter(self)
+
+    def close(self) -> None:
+        """End a wait without a call, and close this copy."""
+        self._stop_waiting()
+        if self._has_waited:
+            # The reactor may still hold an event for this number, which no new socket must get.
+            self._reactor.callLater(0, os.close, self._handle)
+        else:
+            os.close(self._handle)
+
+    def _stop_waiting(self) -> None:
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            self._reactor.removeWriter(self)
+            if waiting[1].active():
+                waiting[1].cancel()
+
+    def _end_wait(self, has_room: bool) -> None:
+        if self._waiting is not None:
+            then = self._waiting[0]
+            self._stop_waiting()
+            then(has_room)
+
+    def doWrite(self) -> None:
+        self._end_wait(not self._is_broken)
+
+    def connectionLost(self, reason: Failure) -> None:
+        self._end_wait(False)
+
+    def fileno(self) -> int:
+        return self._handle
+
+    def logPrefix(self) -> str:
+        return "client"

@@ -1,0 +1,70 @@
+"""The process of this host that owns the file of a request."""
+
+from __future__ import annotations
+
+from urllib.parse import unquote_to_bytes
+
+import attrs
+
+from dynamo.http.request_head import RequestHead
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.storage.state.node_state import BucketTable
+
+METHODS = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE"))
+_OBJECTS = b"/v1/buckets/"
+
+
+@attrs.define(eq=False)
+class OwnerFinder:
+    """Reads the bucket and the key from a request, as well as that is possible without its API."""
+
+    view: ClusterView
+    buckets: BucketTable
+    default_copies: int
+
+    def find(self, head: RequestHead, is_s3: bool) -> tuple[str, tuple[str, ...]] | None:
+        """Return the process of this host that owns the file, and all owners of the file.
+
+        Return None if there is no such process, or if the request is not about one file.
+        """
+        if head.method not in METHODS:
+            return None
+        bucket, key = self._read_s3(head) if is_s3 else self._read_api(head)
+        ring, me = self.view.ring, self.view.name
+        if bucket is None or not key or not ring.members:
+            return None
+        partition = ring.partition(bucket.bucket_id, unquote_to_bytes(key) if b"%" in key else key)
+        owners = ring.owners(partition, bucket.properties.n or self.default_copies)
+        if me in owners:
+            return me, owners
+        host = host_of(me)
+        for owner in owners:
+            if host_of(owner) == host:
+                return owner, owners
+        return None
+
+    def needs_all(self, head: RequestHead, is_s3: bool) -> bool:
+        """Return True if a request that is not about one file may need all processes of this host.
+
+        That is so for buckets and listings, if there is no other host.
+        """
+        return len(self.view.ring.hosts) == 1 and (is_s3 or head.path.startswith(_OBJECTS[:-1]))
+
+    def _read_api(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
+        if not head.path.startswith(_OBJECTS):
+            return None, b""
+        name, _, key = head.path[len(_OBJECTS) :].partition(b"/objects/")
+        return self._bucket(name), key
+
+    def _read_s3(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
+        name, _, key = head.path[1:].partition(b"/")
+        bucket = self._bucket(name)
+        if bucket is None:
+            return self._bucket(head.fields.get(b"host", b"").partition(b".")[0]), head.path[1:]
+        return bucket, key
+
+    def _bucket(self, name: bytes) -> Bucket | None:
+        plain = unquote_to_bytes(name) if b"%" in name else name
+        return self.buckets.states.get(plain.decode(errors="replace"))

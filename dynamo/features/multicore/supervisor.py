@@ -1,0 +1,307 @@
+"""The supervisor of a host: it starts the processes, keeps them running, and stops them.
+
+It serves no requests and has no data. After each report of a process and after each end, `_steer`
+gives the orders that the new state calls for.
+"""
+
+from __future__ import annotations
+
+import secrets
+import signal
+import socket
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import LogLevel
+from twisted.python.failure import Failure
+
+from dynamo import log as logging
+from dynamo.config.first_start import Preparation
+from dynamo.features.multicore import directories, ports, supervisor_messages
+from dynamo.features.multicore.child import Child
+from dynamo.features.multicore.log_relay import LogRelay
+from dynamo.features.multicore.member_settings import member_directory
+from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.runtime.worker_threads import Run
+
+PAUSES_S = (0.0, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
+"""Seconds before a process is started again, by the number of its ends in a row."""
+
+CALM_S = 20.0
+"""A process that has run for so many seconds begins to count its ends anew."""
+
+START_TRIES = 3
+"""Ends of one process without a reason after which the host gives up its start."""
+
+TOGETHER_S = 3.0
+"""Seconds for which the ports stay closed at the start, unless all processes are ready. Otherwise
+the first clients would all connect to one process, and find the files of the others missing."""
+
+LOOK_S = 5.0
+SILENT_LOOKS = 12
+"""Looks without a report after which a process counts as hanging. The system would go on giving it
+a part of the clients. Looks are counted, not seconds, because the whole machine may have slept."""
+
+STOP_S = 15.0
+"""Seconds that the processes have to stop, besides `limits.shutdown_delay` and `shutdown_grace`."""
+
+log = logging.make_logger()
+
+
+class HostSupervisor(Service):
+    """The processes of a host, as a Twisted service. `aside` runs calls in another thread."""
+
+    def __init__(self, host: Preparation, reactor: Any, relay: LogRelay, aside: Run) -> None:
+        self._host, self._node = host, host.config.node
+        self._reactor, self._relay, self._aside = reactor, relay, aside
+        self._children: dict[int, Child] = {}
+        self._began: dict[int, float] = {}
+        self._ends: dict[int, int] = {}
+        """By index, how often in a row a process has ended."""
+        self._tried: set[int] = set()
+        """The indexes of all processes that this run has started."""
+        self._claims: list[socket.socket] = []
+        self._token = secrets.token_hex(8)
+        self._has_started = self._is_patience_over = False
+        self._stopped: Deferred[None] | None = None
+        self._timers: dict[int | str, IDelayedCall] = {}
+        self.on_started: Callable[[], object] = lambda: None
+        """Called when all processes have started, and the ports are open."""
+        self.on_refused: Callable[[str], object] = lambda why: None
+        """Called with a sentence if the host cannot start, and has to be stopped."""
+        self.on_left: Callable[[], object] = lambda: None
+        """Called when the host has left the ring for good, and can be stopped."""
+
+    def startService(self) -> None:
+        super().startService()
+        listen, node = self._host.config.listen, self._node
+        for address in filter(None, (listen.api, listen.s3, listen.admin)):
+            try:
+                self._claims.append(ports.claim(address))
+            except OSError as error:
+                self._refuse(f"{address} cannot be opened ({error.strerror}).")
+                return
+        for index in sorted({*range(node.processes), *directories.find_used(node.data_dir)}):
+            self._tried.add(index)
+            if index and directories.is_handed_over(member_directory(node.data_dir, index)):
+                self._clear(index, has_handed_over=True)
+            else:
+                self._spawn(index)
+        self._look()
+
+    def stopService(self) -> Deferred[None]:
+        super().stopService()
+        self._stopped = stopped = Deferred[None]()
+        self._cancel_timers()
+        self._relay.least = LogLevel.warn  # Each process would tell that each other one stops.
+        for child in self._children.values():
+            child.signal(signal.SIGTERM)
+        limits = self._host.config.limits
+        self._later("stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all)
+        self._steer()
+        return stopped
+
+    def why_not_ready(self) -> Problem | None:
+        """Return why no process serves clients, or None if one does."""
+        told = [child.status for child in self._entries() if child.status is not None]
+        whys = [status.why_not_ready for status in told]
+        if not whys:
+            return Problem("starting", "bad", self._node.name, "The processes start again.", "")
+        return None if None in whys else whys[0]
+
+    def _entries(self) -> list[Child]:
+        """Return the running processes that may take clients. Those above the count only leave."""
+        count = self._node.processes
+        return [c for index, c in sorted(self._children.items()) if index < count and c.is_serving]
+
+    def _spawn(self, index: int) -> None:
+        child = self._children[index] = Child(index, self._relay, self._changed)
+        self._began[index] = self._reactor.seconds()
+        try:
+            child.spawn(self._reactor)
+        except OSError as error:
+            child.refusal, child.end = f"It gets no process ({error.strerror}).", "at once"
+        self._changed(child)
+
+    def _changed(self, child: Child) -> None:
+        if child.end:
+            del self._children[child.index]
+            if self.running:
+                self._ended(child)
+        self._steer()
+
+    def _steer(self) -> None:
+        children = list(self._children.values())
+        is_idle = all(child.is_finished for child in children)
+        for child in children:
+            if child.is_finished and (self.running or is_idle):
+                child.order(supervisor_messages.Stop())
+        if not self.running:
+            self._end_if_stopped()
+            return
+        first = self._children.get(0)
+        # If the first member refuses the data directory, the others must not have touched it.
+        is_checked = self._has_started or (first is not None and first.status is not None)
+        for child in children:
+            if is_checked or child is first:
+                child.order(
+                    supervisor_messages.Start(
+                        self._host, child.index, logging.is_private(), self._token
+                    )
+                )
+        self._share_clients()
+        # The ring may have members of this host whose directories are lost. They have to leave too.
+        named = {index for c in children if c.status is not None for index in c.status.in_ring}
+        for index in sorted(named - self._tried):
+            self._tried.update(named)
+            self._spawn(index)
+        self._note_start()
+
+    def _share_clients(self) -> None:
+        """Let the ready processes take clients. If none is ready, one tells clients why."""
+        entries = self._entries()
+        if not self._is_patience_over:
+            if entries and "together" not in self._timers:
+                self._later("together", TOGETHER_S, self._end_patience)
+            if sum(child.is_ready for child in entries) < self._node.processes:
+                return
+            self._is_patience_over = True
+        listening = [
+            child for child in entries if child.has_order(supervisor_messages.Listen(True))
+        ]
+        wanted = [child for child in entries if child.is_ready] or listening or entries[:1]
+        is_open = any(child.status is not None and child.status.is_listening for child in wanted)
+        for child in wanted:
+            child.order(supervisor_messages.Listen(True))
+        for child in listening if is_open else ():
+            if child not in wanted:
+                child.order(supervisor_messages.Listen(False))
+
+    def _end_patience(self) -> None:
+        self._is_patience_over = True
+        self._steer()
+
+    def _note_start(self) -> None:
+        entries = self._entries()
+        told = [child.status for child in entries if child.status is not None]
+        if self._has_started or len(told) < self._node.processes:
+            return
+        if any(status.is_listening for status in told):
+            self._has_started = True
+            self._greet([status.cluster_port for status in told])
+            self.on_started()
+
+    def _greet(self, cluster_ports: list[int]) -> None:
+        count = self._node.processes
+        if count > 1:
+            log.info(
+                "{node} runs {count} processes. Other nodes must reach them by TCP and UDP on "
+                "{ports}.",
+                node=self._node.name,
+                count=count,
+                ports=", ".join(map(str, cluster_ports)),
+            )
+        for index in sorted(self._tried - set(range(count))):
+            log.info(
+                "node.processes is {count}, so process {number} only runs until it has handed over "
+                "its data.",
+                count=count,
+                number=index + 1,
+            )
+
+    def _ended(self, child: Child) -> None:
+        index, number = child.index, child.index + 1
+        if child.left is not None:
+            if index == 0:
+                self.on_left()
+            elif child.left.is_host_in_ring or not self._has_started:
+                self._clear(index, child.left.has_handed_over)
+            return
+        if self._reactor.seconds() - self._began[index] > CALM_S:
+            self._ends.pop(index, None)
+        ends = self._ends[index] = self._ends.get(index, 0) + 1
+        if not self._has_started and (child.refusal or ends >= START_TRIES):
+            self._refuse(child.refusal or f"Process {number} has ended {child.end}.")
+            return
+        pause_s = PAUSES_S[min(ends, len(PAUSES_S)) - 1]
+        log.error(
+            "Process {number} {what} It starts again {when}.",
+            number=number,
+            what=f"cannot start: {child.refusal}" if child.refusal else f"has ended {child.end}.",
+            when=f"in {pause_s:g} s" if pause_s else "now",
+        )
+        self._later(index, pause_s, partial(self._spawn, index))
+
+    def _clear(self, index: int, has_handed_over: bool) -> None:
+        """Empty the directory of a member that has left. Start a new one if the host needs it."""
+        folder, is_needed = (
+            member_directory(self._node.data_dir, index),
+            index < self._node.processes,
+        )
+
+        def cleared(kept: object) -> None:
+            if kept is None:
+                text = "Process {number} has handed over its data, and {folder} is deleted."
+                log.info(text, number=index + 1, folder=folder)
+            else:
+                log.warn(
+                    "The member of process {number} is no longer in the ring. Its data is kept in "
+                    "{folder}. Delete that when you know that the cluster lacks no file.",
+                    number=index + 1,
+                    folder=kept,
+                )
+            if is_needed and self.running:
+                self._spawn(index)
+
+        def failed(failure: Failure) -> None:
+            why = f"{folder} cannot be emptied ({failure.getErrorMessage()})."
+            if is_needed and not self._has_started:
+                self._refuse(why)
+            else:
+                log.error("{why} The next start of this node tries again.", why=why)
+
+        clear = directories.delete if has_handed_over else directories.set_aside
+        self._aside(partial(clear, folder)).addCallbacks(cleared, failed)
+
+    def _refuse(self, why: str) -> None:
+        self.running = False
+        self.on_refused(f"{self._node.name} cannot start: {why}")
+
+    def _look(self) -> None:
+        self._later("look", LOOK_S, self._look)
+        for child in self._children.values():
+            if child.status is None:
+                continue  # It may have to rebuild a large store.
+            child.order(supervisor_messages.LogFault(logging.write_error()))
+            child.silent_looks += 1
+            if child.silent_looks == SILENT_LOOKS:
+                text = "Process {number} has hung for {seconds:g} s, so it is killed."
+                log.error(text, number=child.index + 1, seconds=SILENT_LOOKS * LOOK_S)
+                child.signal(signal.SIGKILL)
+
+    def _kill_all(self) -> None:
+        for child in self._children.values():
+            log.error("Process {number} does not stop, so it is killed.", number=child.index + 1)
+            child.signal(signal.SIGKILL)
+
+    def _end_if_stopped(self) -> None:
+        if self._stopped is not None and not self._children:
+            stopped, self._stopped = self._stopped, None
+            self._cancel_timers()
+            for claim in self._claims:
+                claim.close()
+            if self._has_started:
+                log.info("{node} has stopped", node=self._node.name)
+            stopped.callback(None)
+
+    def _later(self, name: int | str, seconds: float, call: Callable[[], None]) -> None:
+        self._timers[name] = self._reactor.callLater(seconds, call)
+
+    def _cancel_timers(self) -> None:
+        for timer in self._timers.values():
+            if timer.active():
+                timer.cancel()

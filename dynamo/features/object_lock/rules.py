@@ -1,0 +1,130 @@
+"""Object lock: versions that nobody may delete before a date, or as long as a legal hold is on.
+
+The rules are those of "Locking objects with Object Lock" in the AWS documentation. A version is
+protected by its *retention*, a mode and a date. In the mode `GOVERNANCE`, clients with a special
+right may still delete it. In the mode `COMPLIANCE` nobody can, and the date can only be moved
+further away. A *legal hold* protects a version until somebody ends the hold.
+"""
+
+from __future__ import annotations
+
+from typing import Literal, get_args
+
+import attrs
+
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.record import LOCKS, Version
+
+LOCK = "object-lock"
+"""Name of the bucket's document about locks. It exists if objects of the bucket can be locked."""
+
+LEGAL_HOLD, RETENTION = LOCKS
+"""Names of the notes of a version that protect it."""
+
+Mode = Literal["GOVERNANCE", "COMPLIANCE"]
+MODES: tuple[Mode, ...] = get_args(Mode)
+
+_COMPLIANCE_STAMP = 1 << 60
+"""A stamp of the 26th century."""
+
+_NO_DEFAULT = "on"
+_DAY_MS = 24 * 60 * 60 * 1000
+
+
+@attrs.frozen
+class Retention:
+    """The protection of a version until a date."""
+
+    mode: Mode
+    until_ms: int
+    """The end of the protection, in milliseconds since the epoch."""
+
+    def encode(self) -> str:
+        """Return the text to store."""
+        return f"{self.mode} {self.until_ms}"
+
+
+@attrs.frozen
+class DefaultRetention:
+    """The retention that new objects of a bucket get if their client asks for none."""
+
+    mode: Mode
+    unit: Literal["Days", "Years"]
+    count: int
+
+    def encode(self) -> str:
+        """Return the text to store."""
+        return f"{self.mode} {self.unit} {self.count}"
+
+    def begin(self, now_ms: int) -> Retention:
+        """Return the retention of an object that is written now."""
+        days = self.count * (365 if self.unit == "Years" else 1)
+        return Retention(self.mode, now_ms + days * _DAY_MS)
+
+
+def encode_lock(default: DefaultRetention | None) -> str:
+    """Return the document of a bucket whose objects can be locked."""
+    return _NO_DEFAULT if default is None else default.encode()
+
+
+def can_lock(properties: BucketProperties) -> bool:
+    """Return True if objects of the bucket can be locked."""
+    return properties.document(LOCK) != ""
+
+
+def default_retention(properties: BucketProperties) -> DefaultRetention | None:
+    """Return the retention that new objects of the bucket get, or None."""
+    mode, _, period = properties.document(LOCK).partition(" ")
+    unit, _, count = period.partition(" ")
+    if not count:
+        return None
+    return DefaultRetention(_mode(mode), "Years" if unit == "Years" else "Days", int(count))
+
+
+def retention_of(version: Version) -> Retention | None:
+    """Return the retention of a version, None if it never had one or lost it."""
+    mode, _, until = text_of(version.notes, RETENTION).partition(" ")
+    return Retention(_mode(mode), int(until)) if until else None
+
+
+def why_locked(version: Version, now_ms: int, *, bypass: bool) -> str:
+    """Return the reason for which a version cannot be deleted now, "" if it can.
+
+    `bypass` is true if the client may ignore the mode `GOVERNANCE`, and asks for that.
+    """
+    if text_of(version.notes, LEGAL_HOLD) == "ON":
+        return "A legal hold protects this version."
+    retention = retention_of(version)
+    if retention is None or retention.until_ms <= now_ms:
+        return ""
+    if retention.mode == "GOVERNANCE" and bypass:
+        return ""
+    return f"The retention mode {retention.mode} still protects this version."
+
+
+def can_change(old: Retention | None, new: Retention | None, now_ms: int, *, bypass: bool) -> bool:
+    """Return True if a version's retention may be changed from `old` to `new`. None stands for no
+    retention."""
+    if old is None or old.until_ms <= now_ms:
+        return True
+    if new is not None and new.mode == old.mode and new.until_ms >= old.until_ms:
+        return True
+    return old.mode == "GOVERNANCE" and bypass
+
+
+def least_stamp(name: str, text: str) -> int:
+    """Return the lowest stamp that a note with this name and text may have.
+
+    Two clients may change the retention of a version at the same time, each allowed by the state
+    that it has read. The note with the higher stamp stays. So the mode `COMPLIANCE` gets a very
+    high one, and a later date a higher one. Only a client that has seen it can replace it.
+    """
+    mode, _, until = text.partition(" ")
+    if name != RETENTION or mode != "COMPLIANCE":
+        return 0
+    return _COMPLIANCE_STAMP + int(until)
+
+
+def _mode(text: str) -> Mode:
+    return "COMPLIANCE" if text == "COMPLIANCE" else "GOVERNANCE"

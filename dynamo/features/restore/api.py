@@ -1,0 +1,179 @@
+"""Restoring a file or a folder in a bucket with versioning.
+
+A restore needs the rights that S3 asks for a copy of the old version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest, NoSuchFile
+from dynamo.features.restore.rules import Keeping
+from dynamo.features.restore.work import (
+    RestoredFile,
+    RestoreWork,
+    require_change,
+    require_versioning,
+)
+from dynamo.features.versioning.api import bucket_name
+from dynamo.features.versioning.rules.file_versions import is_id
+from dynamo.http.errors import Answer, NoSuchVersion, json_answer
+from dynamo.http.openapi.operation import describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.names import check_key
+from dynamo.rest.json_body import read_json
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import Moment
+from dynamo.text.moments import read_moment
+
+AHEAD_MS = 5000
+"""The time by which the clock of a client that asks for the present may be ahead."""
+
+
+class _Restore(msgspec.Struct, forbid_unknown_fields=True):
+    key: str | None = None
+    """One file."""
+
+    prefix: str | None = None
+    """All files whose names begin so, in place of `key`."""
+
+    version: str | None = None
+    """The id of the version that is to be the current one of `key`."""
+
+    as_of: str | None = None
+    """A time with its zone, such as `2026-12-24T18:00:00Z`. Whole seconds include all of that
+    second. Without it and without a version, deleted files come back."""
+
+    delete_newer: bool = False
+    """True to put a delete marker on files that are known not to have existed at that time."""
+
+    dry_run: bool = False
+    """True to change nothing."""
+
+    start_after: str = ""
+    """`next` of the last answer."""
+
+
+class _Restored(msgspec.Struct):
+    """The part of a restore that one request has done."""
+
+    files: list[RestoredFile]
+    next: str | None
+    """The `start_after` for the next request, None after the last one."""
+
+    as_of: Moment | None
+    """The moment, as it was understood."""
+
+    whole_since: Moment | None
+    """None, unless files that were deleted before this time may be gone without a trace, and
+    `as_of` is earlier."""
+
+    kept_days: int | None
+    """The days after which a rule may remove what the restore has replaced or deleted."""
+
+
+@attrs.define(eq=False)
+class RestoreApi:
+    """The route that restores."""
+
+    coordinator: Coordinator
+    wall_clock: Callable[[], float]
+    """Returns seconds since the epoch."""
+
+    day_s: float
+    """The length of a day in lifecycle rules."""
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/restore", methods=["POST"])
+    @describe(
+        "Versions",
+        body=_Restore,
+        answers={200: _Restored},
+        errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
+    )
+    async def restore(self, request: Request, bucket: str) -> Answer:
+        """Bring back deleted files, or files as they were.
+
+        This adds versions and destroys none. One request does a part of a large folder. It does no
+        harm to repeat one.
+        """
+        name, wanted = bucket_name(bucket), await read_json(request, _Restore)
+        _check(wanted)
+        now = self.wall_clock()
+        moment = None if wanted.as_of is None else _read_past(wanted.as_of, now)
+        found = await self.coordinator.find_bucket(name)
+        place = wanted.key or wanted.prefix or ""
+        if wanted.version is None:
+            request.access.require("ListBucketVersions", name, place)
+        else:
+            await require_change(request.access, "PutObject", name, place)
+        require_versioning(found)
+        request.foreground = True
+        keeping = Keeping.of(found.properties, int(now * 1000), round(self.day_s * 1000))
+        work = RestoreWork(
+            coordinator=self.coordinator,
+            request=request,
+            bucket=found,
+            keeping=keeping,
+            moment=moment,
+            deletes_newer=wanted.delete_newer,
+            is_dry_run=wanted.dry_run,
+        )
+        following = None
+        if wanted.version is not None:
+            files = [await work.restore_version(place, wanted.version)]
+        elif wanted.key is not None:
+            files = [await work.restore_file(place)]
+        else:
+            files, following = await work.restore_folder(place, wanted.start_after)
+        is_folder, as_of_ms = wanted.key is None, work.as_of_ms
+        whole_ms = int(keeping.whole_since_ms(place, keeping.now_ms, is_folder=is_folder))
+        may_lack = is_folder and as_of_ms is not None and as_of_ms < whole_ms
+        days = keeping.days(place, is_folder=is_folder)
+        content = _Restored(
+            files=files,
+            next=following,
+            as_of=None if as_of_ms is None else timestamp(as_of_ms),
+            whole_since=timestamp(whole_ms) if may_lack else None,
+            kept_days=None if days == inf else int(days),
+        )
+        return json_answer(content)
+
+
+def _check(wanted: _Restore) -> None:
+    """Raise `BadRequest` unless the fields fit together."""
+    if (wanted.key is None) == (wanted.prefix is None):
+        raise _bad('Give either key, for one file, or prefix, for a folder such as "photos/".')
+    if wanted.key is not None:
+        check_key(wanted.key)
+    if "\0" in f"{wanted.prefix}{wanted.start_after}":
+        raise _bad("No name has a NUL character.")
+    if wanted.version is not None and (wanted.key is None or wanted.as_of is not None):
+        raise _bad("version is for one file, and cannot be given with as_of.")
+    if wanted.version is not None and not is_id(wanted.version):
+        raise NoSuchVersion(f"The file has no version {wanted.version[:60]!r}.")
+    if wanted.delete_newer and wanted.as_of is None:
+        raise _bad("delete_newer needs as_of.")
+
+
+def _read_past(text: str, now: float) -> tuple[int, int]:
+    """Return the result of `read_moment`. Raise `BadRequest` unless the moment has come."""
+    try:
+        first_ms, last_ms = read_moment(text, now, is_local=False)
+    except ValueError as error:
+        raise _bad(f"as_of {text[:60]!r} {error}.") from None
+    if first_ms > now * 1000 + AHEAD_MS:
+        present = timestamp(int(now * 1000))
+        raise _bad(f"The moment {text[:60]} is in the future. The cluster's time is {present}.")
+    return max(first_ms, 0), max(last_ms, 0)
+
+
+def _bad(detail: str) -> BadRequest:
+    return BadRequest("bad_body", detail)

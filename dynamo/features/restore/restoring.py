@@ -1,0 +1,104 @@
+"""Restoring files: an old version is written again, as the newest one. No version is destroyed."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+
+from msgspec.structs import replace
+
+from dynamo.features.encryption.service import KEY_META, default_key
+from dynamo.features.restore.rules import FilePast
+from dynamo.features.versioning.rules.history import RESTORED, origin_of
+from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
+from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
+from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.parts import PARTS_META
+from dynamo.kernel.model.record import Version
+
+PAGE = 1000
+
+CHECK_S = 5.0
+"""Seconds for which the content of a version is read before it is restored."""
+
+
+async def pasts_of_files(
+    coordinator: Coordinator, bucket: str, prefix: str, start_after: str, as_of_ms: int | None
+) -> AsyncGenerator[FilePast, None]:
+    """Yield the past of each file after `start_after` whose name begins with `prefix`."""
+    past: FilePast | None = None
+    after: tuple[str, str] | None = (start_after, "")
+    while after is not None:
+        page = await coordinator.list_versions(
+            bucket, prefix=prefix, delimiter="", start_after=after, limit=PAGE, options=STRICT
+        )
+        for found in page.versions:
+            if past is not None and past.newest.key != found.key:
+                yield past
+                past = None
+            past = past or FilePast(found, as_of_ms)
+            past.consider(found)
+        after = page.next
+        if after is not None and past is not None and past.wanted is not None:
+            after = (after[0], "")  # The older versions of this file do not matter.
+    if past is not None:
+        yield past
+
+
+async def check_content(coordinator: Coordinator, found: ReadResult, version: Version) -> bool:
+    """Read the chunks of a version, which a restore only names. Return False if time ran out.
+
+    Raises `StorageFault` if no node has one of them intact.
+    """
+    clock = coordinator.writer.clock
+    until = clock.seconds() + CHECK_S
+    await coordinator.contents.parts(found, version)
+    pieces = coordinator.stream(found, replace(version, meta={}), 0, version.size)
+    assert isinstance(pieces, AsyncGenerator)
+    async with aclosing(pieces):
+        async for _ in pieces:
+            if clock.seconds() > until:
+                return False
+    return True
+
+
+def is_encrypted_anew(bucket: Bucket, version: Version) -> bool:
+    """Return True if a version is plain, and its bucket encrypts new files by now."""
+    return KEY_META not in version.meta and default_key(bucket) is not None
+
+
+def upload_again(
+    coordinator: Coordinator, found: ReadResult, version: Version, notes: Mapping[str, str]
+) -> Upload:
+    """Return an upload with the content, the headers and the ETag of a version.
+
+    The bytes stay as they are stored, so a file under a customer key needs no key. They count once
+    for the size of the bucket (`dynamo.features.versioning.restored_bytes`).
+    """
+    is_same = not is_encrypted_anew(found.bucket, version)
+
+    def is_kept(name: str, text: str) -> bool:
+        if name.startswith(CHECKSUM_MARK):
+            return is_same or "-" not in text  # With a hyphen, it is one of the parts.
+        if name in (KEY_META, PARTS_META):
+            return is_same
+        return not name.startswith(HIDDEN_MARK)
+
+    body: StoredBody | StreamedBody
+    if is_same and version.chunks:
+        body = StoredBody.of(version, found.replicas)
+    else:
+        as_stored = replace(version, meta={})
+        body = StreamedBody(coordinator.stream(found, as_stored, 0, version.size), version.size)
+    meta = {name: text for name, text in version.meta.items() if is_kept(name, text)}
+    return Upload(
+        body=body,
+        content_type=version.content_type,
+        meta={**meta, RESTORED: origin_of(found.version_id, version)},
+        notes=notes,
+        is_counted=True,
+        is_plain=is_same,
+        describe=lambda: {"etag": version.etag},
+    )

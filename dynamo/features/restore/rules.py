@@ -1,0 +1,152 @@
+"""The state of a file at some moment, as far as its versions and its bucket can tell."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Literal
+
+import attrs
+
+from dynamo.features.access.rules.bucket_rules import ACL
+from dynamo.features.lifecycle.rules import LIFECYCLE, LifecycleRule, decode_rules
+from dynamo.features.s3.tag_rules import TAGS
+from dynamo.features.versioning.rules.file_versions import NULL, VERSIONING, FileVersion
+from dynamo.features.versioning.rules.history import RESTORED, origin_of, read_history, written_ms
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.metadata import shown_meta
+from dynamo.kernel.model.record import LOCKS, Version
+
+Finding = Literal["kept", "maybe_older", "absent", "not_kept", "maybe_not_kept"]
+"""What is known of a file at the moment.
+
+kept             the wanted version is the file as it was
+maybe_older      the same, unless it was a later version, which is not kept
+absent           the file did not exist
+not_kept         it did exist, and that version is gone
+maybe_not_kept   it did not exist, or that version is gone
+"""
+
+
+@attrs.frozen
+class Keeping:
+    """The time for which a bucket keeps old versions, and since when, in milliseconds."""
+
+    enabled_ms: int
+    """The last time when versioning was switched on."""
+
+    rules: tuple[LifecycleRule, ...]
+    rules_changed_ms: int
+    """Until then, other rules may have removed versions after one day."""
+
+    now_ms: int
+    day_ms: int
+
+    @classmethod
+    def of(cls, properties: BucketProperties, now_ms: int, day_ms: int) -> Keeping:
+        """Return what the settings of a bucket say."""
+        changed = {each.name: wall_ms_of(each.stamp) for each in properties.documents}
+        rules = decode_rules(properties.document(LIFECYCLE))
+        return cls(changed.get(VERSIONING, 0), rules, changed.get(LIFECYCLE, 0), now_ms, day_ms)
+
+    def days(self, key: str, *, is_folder: bool = False) -> float:
+        """Return the days after which a rule may remove an old version of a file."""
+
+        def concerns(prefix: str) -> bool:
+            return key.startswith(prefix) or (is_folder and prefix.startswith(key))
+
+        rules = (r for r in self.rules if r.is_enabled and concerns(r.filter.prefix or ""))
+        return min((r.noncurrent_days for r in rules if r.noncurrent_days is not None), default=inf)
+
+    def whole_since_ms(self, key: str, until_ms: int, *, is_folder: bool = False) -> float:
+        """Return the time from which on all states of a file were still there at `until_ms`."""
+        by_rules = until_ms - self.days(key, is_folder=is_folder) * self.day_ms
+        by_earlier = min(until_ms, self.rules_changed_ms) - self.day_ms
+        return max(self.enabled_ms, by_rules, by_earlier)
+
+
+@attrs.define
+class FilePast:
+    """The newest version of a file, and the one that a restore asks for."""
+
+    newest: FileVersion
+    as_of_ms: int | None
+    """The moment. Without one, the last content is wanted."""
+
+    wanted: FileVersion | None = None
+    """The newest kept version that is old enough. It may be a delete marker."""
+
+    _next: FileVersion | None = None
+    """The oldest kept version that is newer than the wanted one."""
+
+    def consider(self, found: FileVersion) -> None:
+        """Look at the next older version, beginning with the newest."""
+        if self.wanted is not None:
+            return
+        as_of_ms = self.as_of_ms
+        if not found.is_delete_marker if as_of_ms is None else written_ms(found) <= as_of_ms:
+            self.wanted = found
+        else:
+            self._next = found
+
+    @property
+    def content(self) -> FileVersion | None:
+        """The wanted version, unless it is a delete marker."""
+        return None if self.wanted is None or self.wanted.is_delete_marker else self.wanted
+
+    def find(self, keeping: Keeping) -> Finding:
+        """Return what is known of the file, when all its versions have been considered."""
+        has_content = self.content is not None
+        sure: Finding = "kept" if has_content else "absent"
+        unsure: Finding = "maybe_older" if has_content else "maybe_not_kept"
+        following, moment, key = self._next, self.as_of_ms, self.newest.key
+        if following is None:
+            return sure
+        history, following_ms = read_history(following.version), written_ms(following)
+        wanted_ms = 0 if self.wanted is None else written_ms(self.wanted)
+        has_gap = history is not None and history.previous_ms > wanted_ms
+        if moment is None:
+            if has_content:
+                return unsure if has_gap else sure
+            return "not_kept" if has_gap else unsure if history is None else sure
+        if history is None:
+            has_expired = following_ms <= keeping.whole_since_ms(key, keeping.now_ms)
+            is_whole = moment >= keeping.whole_since_ms(key, following_ms)
+            return unsure if has_expired or following.id == NULL or not is_whole else sure
+        if has_gap and history.previous_ms <= moment:
+            return "absent" if history.was_deleted else "not_kept"
+        if self.wanted is not None:
+            return unsure if has_gap else sure
+        # An earlier file of this name may have been deleted, and then be gone with its marker.
+        first_ms = history.first_ms if has_gap else following_ms
+        return sure if keeping.whole_since_ms(key, first_ms) <= moment < first_ms else unsure
+
+    @property
+    def is_as_wanted(self) -> bool:
+        """True if the file is the wanted content already. So it does no harm to restore again."""
+        wanted, newest = self.content, self.newest
+        if wanted is newest:
+            return True
+        if wanted is None or newest.is_delete_marker:
+            return False
+        now, then = newest.version, wanted.version
+        if not (now.is_readable and then.is_readable and _as_seen(now) == _as_seen(then)):
+            return False
+        # A restore may have had to leave out some of the rest.
+        is_restored = now.meta.get(RESTORED) == origin_of(wanted.id, then)
+        return is_restored or _describe_rest(now) == _describe_rest(then)
+
+
+def _as_seen(version: Version) -> tuple[object, ...]:
+    headers = version.content_type, shown_meta(version.meta), text_of(version.notes, TAGS)
+    return version.etag, version.size, *headers
+
+
+def _describe_rest(version: Version) -> tuple[object, ...]:
+    """Return the rights and the locks of a version, and the names of what this store has added."""
+    notes = [text_of(version.notes, name) for name in (ACL, *LOCKS)]
+    return *notes, {name for name in version.meta if name.startswith(_OF_CONTENT)}
+
+
+_OF_CONTENT = ("::checksum-", "::content-key", "::parts")

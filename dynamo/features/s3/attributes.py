@@ -1,0 +1,101 @@
+"""GetObjectAttributes: what is known about an object, without its content."""
+
+from __future__ import annotations
+
+import base64
+
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import checksum_type
+from dynamo.features.s3.encryption import encryption_headers
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.objects import open_object
+from dynamo.features.s3.rights.stored import find_allowed
+from dynamo.features.s3.store import S3Store, checksums_of, etag_of, version_headers
+from dynamo.features.s3.xml import element, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.parts import Part
+from dynamo.kernel.model.record import Version
+from dynamo.rest.client_rights import stored_rights
+from dynamo.rest.object_response import http_date
+
+_NAMES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
+_PARTS_MAX = 1000
+
+
+async def attributes(store: S3Store, call: S3Call) -> Answer:
+    """Return the attributes of an object that the client asks for."""
+    asked = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
+    if not asked <= set(_NAMES):
+        raise S3Error(
+            400,
+            "InvalidArgument",
+            f"x-amz-object-attributes must name one or more of {', '.join(_NAMES)}.",
+        )
+    found, version = await find_allowed(store, call)
+    # Checksums can betray the content. So the client must also be allowed to read it, as on AWS.
+    read = "GetObjectVersion" if call.version_id else "GetObject"
+    call.request.access.require(read, call.bucket, call.key, stored_rights(version))
+    open_object(store, call, version)
+    elements = []
+    if "ETag" in asked:
+        elements.append(element("ETag", etag_of(version.etag)))
+    checksums = checksums_of(version)
+    if "Checksum" in asked and checksums:
+        elements.append(_checksum(checksums))
+    if "ObjectParts" in asked:
+        parts = await store.coordinator.parts(found, version)
+        if parts:
+            elements.append(_object_parts(call, version, parts))
+    if "StorageClass" in asked:
+        elements.append(element("StorageClass", "STANDARD"))
+    if "ObjectSize" in asked:
+        elements.append(element("ObjectSize", version.size))
+    answer = xml_answer("GetObjectAttributesResponse", elements)
+    modified = http_date(wall_ms_of(version.stamp) // 1000)
+    answer.headers.append((b"Last-Modified", modified.encode()))
+    answer.headers.extend(version_headers(found.version_id))
+    answer.headers.extend(encryption_headers(call, version))
+    return answer
+
+
+def _checksum(checksums: dict[str, str]) -> str:
+    elements = [
+        element(f"Checksum{name.upper()}", value.partition("-")[0])
+        for name, value in checksums.items()
+    ]
+    kind = checksum_type(next(iter(checksums.values())))
+    return element("Checksum", None, *elements, element("ChecksumType", kind))
+
+
+def _object_parts(call: S3Call, version: Version, parts: list[Part]) -> str:
+    """Return the element with a page of the parts of an object."""
+    after, limit = _number(call, "x-amz-part-number-marker", 0), _PARTS_MAX
+    limit = min(_number(call, "x-amz-max-parts", _PARTS_MAX), _PARTS_MAX)
+    left = [part for part in parts if part.number > after]
+    algorithm = next(iter(checksums_of(version)), "")
+    shown = left[:limit]
+    elements = [
+        element("PartsCount", len(parts)),
+        element("PartNumberMarker", after),
+        element("NextPartNumberMarker", shown[-1].number if shown else 0),
+        element("MaxParts", limit),
+        element("IsTruncated", len(left) > len(shown)),
+    ]
+    for part in shown:
+        checksum = ""
+        if part.checksum and algorithm:
+            text = base64.b64encode(part.checksum).decode()
+            checksum = element(f"Checksum{algorithm.upper()}", text)
+        size = element("Size", part.size)
+        elements.append(element("Part", None, element("PartNumber", part.number), size, checksum))
+    return element("ObjectParts", None, *elements)
+
+
+def _number(call: S3Call, header: str, default: int) -> int:
+    text = call.header(header)
+    if text is None:
+        return default
+    if not (text.isascii() and text.isdigit() and len(text) < 10):
+        raise S3Error(400, "InvalidArgument", f"{header} must be a number of 0 or more.")
+    return int(text)

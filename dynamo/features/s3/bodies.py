@@ -1,0 +1,231 @@
+"""Bodies of uploads: the frames of `aws-chunked`, and the digests over the content.
+
+The AWS SDKs cut a body into frames, so that they can send a checksum behind it:
+
+    size in hexadecimal[;chunk-signature=…]     for each frame, the last of which has size 0
+    bytes
+    x-amz-checksum-crc32: …                     the trailers, behind the last frame
+
+The source is "Signature calculation: transferring a payload in multiple chunks" in the AWS
+documentation.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+
+from dynamo.features.access.rules.signature_v4 import FrameSigner
+from dynamo.features.s3.checksums import HEADER, SIZES, encoded, new_checksum
+from dynamo.features.s3.errors import S3Error
+from dynamo.kernel.coordinator.requests import ByteSource
+from dynamo.kernel.model.metadata import CHECKSUM_MARK
+from dynamo.rest.reading.digests import CheckedBody, Checksum, Claim, decode_digest
+from dynamo.runtime.worker_threads import Run
+
+LINE_BYTES_MAX = 1024
+"""Length of the longest line between frames, and of all trailers together, in bytes."""
+
+_SIZE = re.compile(rb"[0-9A-Fa-f]{1,16}")
+"""Matches the size of a frame. Python would also read a negative one, which no body could end."""
+
+_SIGNATURE = re.compile(rb"x-amz-trailer-signature:\s*(\w+)", re.IGNORECASE)
+_BLOCK = 64 * 1024
+
+
+class FramedBody:
+    """The content of a body in `aws-chunked` frames, as a `ByteSource`.
+
+    `signer` is None if the frames are not signed. After the last byte, `trailers` has the fields
+    that followed it.
+    """
+
+    def __init__(
+        self, source: ByteSource, length: int | None, signer: FrameSigner | None = None
+    ) -> None:
+        self.length = length
+        self.trailers: dict[str, str] = {}
+        self._source, self._signer = source, signer
+        self._held = b""
+        """Bytes that were read and do not belong to the content returned so far."""
+
+        self._left = 0
+        """Bytes of the present frame that were not returned yet."""
+
+        self._signature = b""
+        self._digest = hashlib.sha256()
+        self._begun = self._ended = False
+        self._got = 0
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes of the content, fewer at its end.
+
+        Raise `S3Error` if the frames are malformed, end too early or have a wrong signature.
+        """
+        pieces = []
+        while size and not self._ended:
+            if not self._left:
+                await self._next_frame()
+                continue
+            if not self._held:
+                wanted = min(max(size, _BLOCK), self._left + LINE_BYTES_MAX)
+                self._held = await self._source.read(wanted)
+                if not self._held:
+                    raise _incomplete()
+            piece = self._held[: min(size, self._left)]
+            self._held = self._held[len(piece) :]
+            self._left -= len(piece)
+            size -= len(piece)
+            self._got += len(piece)
+            if self._signer is not None:
+                self._digest.update(piece)
+            pieces.append(piece)
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    async def _next_frame(self) -> None:
+        if self._begun:
+            if await self._line() != b"":
+                raise _malformed()
+            self._check_frame()
+        self._begun = True
+        head, _, signature = (await self._line()).partition(b";chunk-signature=")
+        if _SIZE.fullmatch(head.strip()) is None:
+            raise _malformed()
+        self._left = int(head, 16)
+        self._signature = signature
+        if self._left == 0:
+            self._check_frame()
+            await self._end()
+
+    def _check_frame(self) -> None:
+        if self._signer is not None:
+            digest = self._digest.hexdigest().encode()
+            self._signer.check(self._signature, b"PAYLOAD", digest)
+            self._digest = hashlib.sha256()
+
+    async def _end(self) -> None:
+        """Read the trailers behind the last frame."""
+        signed, signature, size = b"", b"", 0
+        while line := await self._line(may_end=True):
+            size += len(line)
+            if size > LINE_BYTES_MAX:
+                raise _malformed()
+            if found := _SIGNATURE.match(line):
+                signature = found[1]
+                continue
+            name, _, value = line.partition(b":")
+            signed += name.lower() + b":" + value.strip() + b"\n"
+            self.trailers[name.decode("latin-1").lower()] = value.strip().decode("latin-1")
+        if self._signer is not None and signed:
+            if not signature:
+                # MinIO's client for Go sends an empty line before the signature.
+                found = _SIGNATURE.match(await self._line(may_end=True))
+                signature = found[1] if found else b""
+            self._signer.check(signature, b"TRAILER", hashlib.sha256(signed).hexdigest().encode())
+        if self.length is not None and self._got != self.length:
+            raise _incomplete()
+        self._ended = True
+
+    async def _line(self, *, may_end: bool = False) -> bytes:
+        """Return the next line, without its end. The body may end here if `may_end`."""
+        while (end := self._held.find(b"\n")) < 0:
+            more = await self._source.read(LINE_BYTES_MAX)
+            if not more and may_end and not self._held:
+                return b""
+            if not more or len(self._held) > LINE_BYTES_MAX:
+                raise _malformed() if more else _incomplete()
+            self._held += more
+        line, self._held = self._held[:end], self._held[end + 1 :]
+        return line.removesuffix(b"\r")
+
+
+class SentDigests(msgspec.Struct, frozen=True):
+    """The digests of a body that a client has sent, or will send."""
+
+    claims: Sequence[Claim] = ()
+    """The digests that are only checked: Content-MD5, and the hash that the client has signed."""
+
+    checksums: Mapping[str, str] = {}
+    """The checksums that are also stored, by algorithm, in base64."""
+
+    announced: str | None = None
+    """Algorithm of a checksum that follows in a trailer."""
+
+
+class ObjectBody(CheckedBody):
+    """A checked body whose ETag and checksums are computed while it passes."""
+
+    def __init__(
+        self, source: ByteSource, sent: SentDigests, algorithm: str | None, aside: Run
+    ) -> None:
+        """`algorithm` is that of a checksum to compute in any case."""
+        self._sent = sent
+        self._stored = sorted(filter(None, {*sent.checksums, sent.announced, algorithm}))
+        checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
+        for name in self._stored:
+            checksums[name] = new_checksum(name)
+        super().__init__(source, sent.claims, checksums, aside)
+
+    def claims(self) -> Iterator[Claim]:
+        yield from self._claims
+        for name, text in (*self._sent.checksums.items(), *self._read_trailer()):
+            digest = decode_digest(text, SIZES[name]) or b""
+            # Only one text stands for a digest. Python decodes some others to it too.
+            yield Claim(name, digest if encoded(digest) == text else b"", _wrong_checksum)
+
+    def _read_trailer(self) -> list[tuple[str, str]]:
+        """Return the algorithm and the value of the checksum behind the body, if there is one.
+
+        Raise `S3Error` if the trailers are not those that the headers have announced.
+        """
+        announced, trailers = self._sent.announced, getattr(self._source, "trailers", None)
+        if not trailers and (announced is None or announced in self._sent.checksums):
+            # AWS's SDK for Java announces a trailer, but can send the checksum as a header instead.
+            return []
+        if not trailers:
+            raise S3Error(400, "MalformedTrailerError", "The announced checksum is missing.")
+        if announced is None or trailers.keys() != {HEADER + announced}:
+            raise S3Error(
+                400,
+                "MalformedTrailerError",
+                "The body has other trailers than x-amz-trailer announces. Nothing was stored.",
+            )
+        return [(announced, trailers[HEADER + announced])]
+
+    def describe(self, key: bytes | None) -> dict[str, str]:
+        """Return the ETag and the checksums once the body was read, as `Upload.describe` does.
+
+        The ETag is the MD5. If the body is encrypted under the customer `key`, the MD5 could betray
+        it to others who may list the bucket. So that key goes into the ETag as well. On AWS it is
+        no MD5 either.
+        """
+        md5 = self._running["md5"].digest()
+        described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
+        for name in self._stored:
+            described[CHECKSUM_MARK + name] = encoded(self._running[name].digest())
+        return described
+
+
+def wrong_digest(name: str) -> S3Error:
+    """Return the error for a body that does not have the digest with this name."""
+    return S3Error(
+        400, "BadDigest", f"The {name} that was sent is not that of the body. Nothing was stored."
+    )
+
+
+def _wrong_checksum(claim: Claim, found: bytes) -> S3Error:
+    return wrong_digest(claim.algorithm.upper())
+
+
+def _malformed() -> S3Error:
+    return S3Error(400, "InvalidRequest", "The frames of the body (aws-chunked) are malformed.")
+
+
+def _incomplete() -> S3Error:
+    return S3Error(
+        400, "IncompleteBody", "The body ended too early, or has another length than announced."
+    )

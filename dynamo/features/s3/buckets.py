@@ -1,0 +1,170 @@
+"""Operations on buckets."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+
+from dynamo.errors import BucketExists, Replaced
+from dynamo.features.access.rules.acl import decode_acl, private_acl
+from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
+from dynamo.features.object_lock.rules import LOCK, can_lock, encode_lock
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.listing import decode_token, encode_token
+from dynamo.features.s3.rights.acls import change_bucket_acl, documents_of_new_bucket
+from dynamo.features.s3.rights.users import user_parts
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.tag_rules import BUCKET_TAGS_MAX, TAGS
+from dynamo.features.s3.tagging import read_tags
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
+from dynamo.features.versioning.rules.file_versions import VERSIONING
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import read_attempt
+
+_NAME = re.compile(
+    r"(?=.{3,63}\Z)(?!xn--|sthree-)(?!([0-9]+\.){3}[0-9]+\Z)(?!.*(-s3alias|--[a-z]+-s3|\.mrap)\Z)"
+    r"[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*"
+)
+"""Matches the names that AWS allows for new buckets."""
+
+BUCKETS_MAX = 10_000
+"""Buckets on one page of a listing."""
+
+_REGION = re.compile(r"Credential=[^/,]+/[0-9]{8}/([^/,]+)/")
+_BODY_BYTES_MAX = 64 * 1024
+
+
+async def list_buckets(store: S3Store, call: S3Call) -> Answer:
+    """List the buckets in which the client's access key has a right, as one page."""
+    access = call.request.access
+    if access.is_limited and not access.key_id:
+        raise S3Error(403, "AccessDenied", "Without an access key nobody may list buckets.")
+    prefix, token = call.query.get("prefix", ""), call.query.get("continuation-token")
+    after = "" if token is None else decode_token(token)
+    limit = call.number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
+    if not 0 < limit <= BUCKETS_MAX:
+        raise S3Error(400, "InvalidArgument", f"max-buckets must be 1 to {BUCKETS_MAX}.")
+    known = [
+        bucket
+        for bucket in await store.coordinator.list_buckets()
+        if bucket.name.startswith(prefix) and bucket.name > after and access.has_right_in(bucket)
+        if call.query.get("bucket-region", store.region) == store.region
+    ]
+    buckets = [
+        element(
+            "Bucket",
+            None,
+            element("Name", bucket.name),
+            element("CreationDate", timestamp(bucket.created_ms)),
+            element("BucketRegion", store.region),
+        )
+        for bucket in known[:limit]
+    ]
+    owner = element("Owner", None, user_parts(store.users, access.key_id))
+    elements = [owner, f"<Buckets>{''.join(buckets)}</Buckets>"]
+    if prefix:
+        elements.append(element("Prefix", prefix))
+    if len(known) > limit:
+        elements.append(element("ContinuationToken", encode_token(known[limit - 1].name)))
+    return xml_answer("ListAllMyBucketsResult", elements)
+
+
+async def create(store: S3Store, call: S3Call) -> Answer:
+    """Make a bucket.
+
+    To make one's own bucket again is no error in us-east-1. It sets the bucket's ACL anew.
+    """
+    if not _NAME.fullmatch(call.bucket):
+        raise S3Error(
+            400,
+            "InvalidBucketName",
+            "A bucket's name has 3 to 63 small letters, digits, dots and hyphens.",
+        )
+    if (call.header("x-amz-bucket-namespace") or "global") != "global":
+        raise S3Error(501, "NotImplemented", "All buckets of this store share one namespace.")
+    access = call.request.access
+    documents = await _read_configuration(store, call)
+    documents |= documents_of_new_bucket(store, call, access.key_id)
+    if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
+        documents |= {LOCK: encode_lock(None), VERSIONING: "Enabled"}
+    properties = BucketProperties(conflicts="latest", quorum="strict", owner=access.key_id)
+    try:
+        access.require_making(call.bucket)
+        await store.coordinator.create_bucket(
+            call.bucket,
+            properties.with_documents(0, documents),
+            attempt=read_attempt(call.request),
+            left=call.request.has_client_left,
+        )
+    except BucketExists:
+        known = await store.coordinator.find_bucket(call.bucket)
+        if access.is_limited and known.properties.owner != access.key_id:
+            raise
+        if store.region != "us-east-1" or not _has_settings(known.properties, documents):
+            raise S3Error(
+                409, "BucketAlreadyOwnedByYou", "The bucket exists already, and is yours."
+            ) from None
+        if known.properties.document(ACL) != documents.get(ACL, ""):
+            text = documents.get(ACL)
+            acl = decode_acl(text) if text else private_acl(access.key_id)
+            await change_bucket_acl(store, call, acl)
+    return Answer(200, [(b"Location", b"/" + call.bucket.encode())])
+
+
+async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
+    """Return the documents that the body of a request for a new bucket asks for, by name."""
+    body = await read_document(store, call, _BODY_BYTES_MAX)
+    if not body:
+        return {}
+    root = parse(body, "CreateBucketConfiguration")
+    refuse_others(root, "LocationConstraint", "Tags")
+    wanted = child_text(root, "LocationConstraint")
+    # A client may be set to any region. It signs with that one, and asks for a bucket there.
+    signed = _REGION.search(call.header("authorization") or "")
+    if wanted not in (None, "", store.region, signed and signed[1]):
+        raise S3Error(
+            400, "InvalidLocationConstraint", f"The region of this store is {store.region}."
+        )
+    tags = root.find("Tags")
+    return {} if tags is None else {TAGS: read_tags(tags, BUCKET_TAGS_MAX)}
+
+
+def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool:
+    """Return True if a bucket has what a request for a new one asks for, apart from the ACL."""
+    if LOCK in documents and not can_lock(known):
+        return False
+    return all(known.document(n) == documents[n] for n in (OWNERSHIP, TAGS) if documents.get(n))
+
+
+async def head(store: S3Store, call: S3Call) -> Answer:
+    """Tell if a bucket exists and the client may list it."""
+    call.request.access.require("list", call.bucket)
+    region = (b"X-Amz-Bucket-Region", store.region.encode())
+    return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
+
+
+async def delete(store: S3Store, call: S3Call) -> Answer:
+    """Delete a bucket that has no objects."""
+    call.request.access.require("configure", call.bucket)
+    refusal = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} has objects.")
+    # If an earlier try deleted the bucket, it may have been made again since.
+    with suppress(Replaced):
+        await store.coordinator.delete_empty_bucket(
+            call.bucket,
+            refusal,
+            attempt=read_attempt(call.request),
+            left=call.request.has_client_left,
+        )
+    return Answer(204, [])
+
+
+async def location(store: S3Store, call: S3Call) -> Answer:
+    """Return the region. It is empty for us-east-1, as on AWS."""
+    call.request.access.require("see", call.bucket)
+    region = "" if store.region == "us-east-1" else store.region
+    return xml_answer("LocationConstraint", (region,))

@@ -1,0 +1,152 @@
+"""A request to the S3 API, read as far as all operations need it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+
+import attrs
+
+from dynamo.errors import BadRequest
+from dynamo.features.access.credentials import PARAMETERS_MAX
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.versioning.rules.file_versions import is_id
+from dynamo.http.browser_guard import HOSTS_MAX
+from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
+from dynamo.http.request import Request
+from dynamo.kernel.coordinator.requests import ByteSource
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
+
+_NOT_IN_BUCKETS = re.compile(r"[/\x00-\x1f\x7f]")
+
+
+@attrs.define(eq=False)
+class S3Call:
+    """A request, the bucket and the key that it is about, and its query parameters."""
+
+    request: Request
+    bucket: str
+    """Name of the bucket, "" for the service itself."""
+
+    key: str
+    """Key of the object, "" for the bucket itself."""
+
+    query: Mapping[str, str]
+
+    body: ByteSource
+    """The body that the operation reads. In a form, it is the file."""
+
+    host_bucket: str = ""
+    """Name of the bucket, if the Host header names it instead of the path."""
+
+    method: str = attrs.field(init=False)
+
+    fields: dict[bytes, bytes] = attrs.field(init=False)
+    """The headers by lower-case name."""
+
+    known_bucket: Bucket = attrs.field(init=False)
+    """The bucket as it was when the request was admitted.
+
+    An operation that has waited for its client since then looks it up again. This is not set for a
+    preflight, or if the operation makes or deletes the bucket.
+    """
+
+    def __attrs_post_init__(self) -> None:
+        self.method, self.fields = self.request.method.decode("ascii"), self.request.head.fields
+
+    def has_headers(self, prefixes: bytes | tuple[bytes, ...]) -> bool:
+        """Return True if the name of some header begins with one of these prefixes."""
+        for name in self.fields:  # noqa: SIM110 - This is much quicker than `any`.
+            if name.startswith(prefixes):
+                return True
+        return False
+
+    def header(self, name: str) -> str | None:
+        """Return a header as text, or None. Raise `S3Error` if it is not valid UTF-8."""
+        value = self.fields.get(name.encode())
+        try:
+            return None if value is None else value.decode()
+        except UnicodeDecodeError:
+            raise S3Error(400, "InvalidArgument", f"{name} is not valid UTF-8.") from None
+
+    @property
+    def version_id(self) -> str:
+        """The id of the version that the request names, "" if it names none."""
+        text = self.query.get("versionId")
+        return "" if text is None else check_version_id(text)
+
+    def number(self, name: str, default: int, most: int) -> int:
+        """Return a query parameter that is a number from 0 on. Return `most` if it is larger."""
+        text = self.query.get(name)
+        if text is None or text == "":
+            return default
+        if not text.isascii() or not text.isdigit() or len(text) > 10:
+            raise S3Error(400, "InvalidArgument", f"{name} must be a number of 0 or more.")
+        return min(int(text), most)
+
+
+def check_version_id(text: str) -> str:
+    """Return the id of a version. Raise `S3Error` if no version can have it."""
+    if not text:
+        raise S3Error(400, "InvalidArgument", "Version id cannot be the empty string")
+    if not is_id(text):
+        raise S3Error(400, "InvalidArgument", "Invalid version id specified")
+    return text
+
+
+def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
+    """Return the call of a request.
+
+    The bucket is the first part of the path. It may also stand before one of `host_names` in the
+    Host header.
+    """
+    head = request.head
+    query = read_query(head.query) if head.query else {}
+    bucket = host_bucket = _bucket_before(head.fields.get(b"host", b""), host_names)
+    raw_key = head.path[1:]
+    if not host_bucket:
+        raw_bucket, _, raw_key = raw_key.partition(b"/")
+        bucket = decode_path(raw_bucket)
+        if len(bucket.encode()) > BUCKET_BYTES_MAX or _NOT_IN_BUCKETS.search(bucket):
+            raise S3Error(400, "InvalidBucketName", "This is not a valid name for a bucket.")
+    key = check_object_key(decode_path(raw_key)) if raw_key else ""
+    return S3Call(request, bucket, key, query, request.body, host_bucket)
+
+
+@lru_cache(maxsize=HOSTS_MAX)  # Nearly all requests have the same few values.
+def _bucket_before(header: bytes, host_names: frozenset[str]) -> str:
+    """Return what stands before one of `host_names` in a Host header, "" if nothing does."""
+    host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
+    if host in host_names:
+        return ""
+    labels = host.split(".")
+    # The names of buckets may have dots, and one name of a node may end in another.
+    starts = (at for at in range(1, len(labels)) if ".".join(labels[at:]) in host_names)
+    return ".".join(labels[: next(starts, 0)])
+
+
+def read_query(query: bytes) -> dict[str, str]:
+    """Return the parameters of a query. A parameter without a value has the value ""."""
+    if count_parameters(query) > PARAMETERS_MAX:
+        raise S3Error(400, "InvalidArgument", f"More than {PARAMETERS_MAX} parameters.")
+    return dict(map(_read_parameter, reversed(parse_query(query))))  # The first of a name counts.
+
+
+@lru_cache(maxsize=REPEATED_MAX)
+def _read_parameter(parameter: tuple[bytes, bytes]) -> tuple[str, str]:
+    name, value = map(decode_text, parameter)
+    if "\0" in value:
+        # With it, a prefix would list what the store keeps beside the objects.
+        raise S3Error(400, "InvalidArgument", "A parameter has a NUL character.")
+    return name, value
+
+
+def check_object_key(key: str) -> str:
+    """Return the key of an object. Raise `S3Error` if it is not valid."""
+    try:
+        return check_key(key)
+    except BadRequest as error:
+        code = "KeyTooLongError" if len(key.encode()) > 1024 else "InvalidArgument"
+        raise S3Error(400, code, str(error)) from None

@@ -1,0 +1,150 @@
+"""Checksums that S3 clients send with a body, and that S3 stores and returns with the object."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import zlib
+from collections.abc import Callable, Iterable, Mapping
+from typing import Literal
+
+from awscrt import checksums as aws
+
+from dynamo.features.s3.errors import S3Error
+from dynamo.rest.reading.digests import Checksum, decode_digest
+
+SIZES = {
+    "crc32": 4,
+    "crc32c": 4,
+    "crc64nvme": 8,
+    "md5": 16,
+    "sha1": 20,
+    "sha256": 32,
+    "sha512": 64,
+    "xxhash3": 8,
+    "xxhash64": 8,
+    "xxhash128": 16,
+}
+"""Length of each checksum in bytes, by its algorithm."""
+
+DEFAULT = "crc64nvme"
+"""Algorithm of the checksum that an object gets if its client sent none."""
+
+HEADER = "x-amz-checksum-"
+
+_FIELDS = {f"{HEADER}{name}".encode(): name for name in SIZES}
+
+ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
+"""The bytes that a checksum covers: those of the object, or the checksums of its parts."""
+
+_COMBINE: dict[str, Callable[[int, int, int], int]] = {
+    "crc32": aws.combine_crc32,
+    "crc32c": aws.combine_crc32c,
+    "crc64nvme": aws.combine_crc64nvme,
+}
+
+
+class _Crc:
+    """A cyclic redundancy check of `size` bytes."""
+
+    def __init__(self, step: Callable[[bytes, int], int], size: int) -> None:
+        self._step, self._size, self._value = step, size, 0
+
+    def update(self, data: bytes) -> None:
+        self._value = self._step(data, self._value)
+
+    def digest(self) -> bytes:
+        return self._value.to_bytes(self._size, "big")
+
+
+class _XxHash:
+    """An xxHash, which can only be finished once."""
+
+    def __init__(self, running: aws.XXHash) -> None:
+        self._running, self._digest = running, b""
+
+    def update(self, data: bytes) -> None:
+        self._running.update(data)
+
+    def digest(self) -> bytes:
+        self._digest = self._digest or self._running.finalize()
+        return self._digest
+
+
+_XX_HASHES = {
+    "xxhash3": aws.XXHash.new_xxhash3_64,
+    "xxhash64": aws.XXHash.new_xxhash64,
+    "xxhash128": aws.XXHash.new_xxhash3_128,
+}
+
+
+def new_checksum(algorithm: str) -> Checksum:
+    """Return a new checksum. `algorithm` is one of `SIZES`."""
+    if algorithm == "crc32":
+        return _Crc(zlib.crc32, 4)
+    if algorithm == "crc32c":
+        return _Crc(aws.crc32c, 4)
+    if algorithm == "crc64nvme":
+        return _Crc(aws.crc64nvme, 8)
+    if algorithm in _XX_HASHES:
+        return _XxHash(_XX_HASHES[algorithm]())
+    return hashlib.new(algorithm, usedforsecurity=False)
+
+
+def encoded(digest: bytes) -> str:
+    """Return a checksum as S3 writes it, in base64."""
+    return base64.b64encode(digest).decode()
+
+
+def read_algorithm(name: str) -> str:
+    """Return an algorithm as it is named here. Raise `S3Error` if it is not known."""
+    if name.lower() not in SIZES:
+        known = ", ".join(SIZES).upper()
+        raise S3Error(
+            400, "InvalidRequest", f"The checksum algorithm is not supported. Use one of {known}."
+        )
+    return name.lower()
+
+
+def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
+    """Return the checksum in a request's headers, by its algorithm, in base64.
+
+    Raise `S3Error` if there are several, or if it is malformed.
+    """
+    found = {}
+    for field, name in _FIELDS.items():
+        if field not in fields:
+            continue
+        found[name] = text = fields[field].decode("latin-1").strip()
+        # The checksum of an object that was uploaded in parts may end in their number.
+        if decode_digest(text.partition("-")[0], SIZES[name]) is None:
+            raise S3Error(400, "BadDigest", f"{HEADER}{name} is not such a checksum in base64.")
+    if len(found) > 1:
+        raise S3Error(400, "InvalidRequest", f"Send a single {HEADER} header, not {len(found)}.")
+    return found
+
+
+def checksum_type(value: str) -> ChecksumType:
+    """Return the type of a checksum. A composite one ends in the number of parts."""
+    return "COMPOSITE" if "-" in value else "FULL_OBJECT"
+
+
+def can_join(algorithm: str, kind: ChecksumType) -> bool:
+    """Return True if an object in parts can have a checksum of this algorithm and type."""
+    return algorithm in _COMBINE if kind == "FULL_OBJECT" else algorithm != DEFAULT
+
+
+def joint_checksum(algorithm: str, kind: ChecksumType, parts: Iterable[tuple[bytes, int]]) -> str:
+    """Return the checksum of an object in base64, made from those of its parts.
+
+    `parts` has the checksum and the size of each part.
+    """
+    listed = list(parts)
+    if kind == "COMPOSITE":
+        joint = new_checksum(algorithm)
+        joint.update(b"".join(digest for digest, _ in listed))
+        return f"{encoded(joint.digest())}-{len(listed)}"
+    value = int.from_bytes(listed[0][0], "big")
+    for digest, size in listed[1:]:
+        value = _COMBINE[algorithm](value, int.from_bytes(digest, "big"), size)
+    return encoded(value.to_bytes(SIZES[algorithm], "big"))

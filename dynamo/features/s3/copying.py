@@ -1,0 +1,248 @@
+"""Copies of objects: the source that a request names, and CopyObject."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from urllib.parse import unquote_to_bytes
+
+from dynamo.errors import AccessDenied, NoSuchFile
+from dynamo.features.encryption.service import (
+    KEY_META,
+    default_key,
+    key_kind,
+    kind_of,
+    require_allowed,
+    require_no_customer_key,
+)
+from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.lifecycle.s3_operations import expiration_headers
+from dynamo.features.s3.bodies import ObjectBody, SentDigests
+from dynamo.features.s3.call import S3Call, check_version_id
+from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
+from dynamo.features.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.rights.owners import require_owner
+from dynamo.features.s3.rights.stored import Place, find_allowed
+from dynamo.features.s3.store import (
+    S3Store,
+    checksums_of,
+    etag_of,
+    new_version_headers,
+    stored_meta,
+    unsupported,
+)
+from dynamo.features.s3.tag_rules import tags_of
+from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
+from dynamo.features.s3.xml import element, xml_answer
+from dynamo.features.webhooks.rules.webhooks import UPLOADED, name_upload
+from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
+from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.metadata import CHECKSUM_MARK, shown_meta
+from dynamo.kernel.model.names import check_bucket, check_key, decode_text
+from dynamo.kernel.model.parts import PARTS_META
+from dynamo.kernel.model.record import Version
+from dynamo.rest.client_rights import stored_rights
+from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.reading.conditions import OF_WRITES, quote_tags
+
+_SOURCE = b"x-amz-copy-source"
+_CONDITIONS = {
+    "x-amz-copy-source-if-match": "if_match",
+    "x-amz-copy-source-if-none-match": "if_none_match",
+    "x-amz-copy-source-if-modified-since": "if_modified_since",
+    "x-amz-copy-source-if-unmodified-since": "if_unmodified_since",
+}
+
+
+async def copy(store: S3Store, call: S3Call) -> Answer:
+    """Copy an object. Nodes that have its chunks already get no bytes."""
+    found, version = await read_source(store, call)
+    _refuse_unsupported(call)
+    replaces, key = _is_replaced(call, "x-amz-metadata-directive"), read_key(call)
+    changes = (
+        replaces
+        or key is not None
+        or b"x-amz-storage-class" in call.fields
+        or b"versionId=" in call.fields[_SOURCE]
+    )
+    is_onto_itself = (found.bucket.name, found.key) == (call.bucket, call.key)
+    if is_onto_itself and not changes:
+        raise S3Error(
+            400,
+            "InvalidRequest",
+            "An object can only be copied to itself with new metadata or another encryption.",
+        )
+    if replaces:
+        kind, meta = call.header("content-type") or DEFAULT_TYPE, stored_meta(call.fields)
+    else:
+        kind, meta = version.content_type, shown_meta(version.meta)
+    bucket = await store.coordinator.find_bucket(call.bucket)
+    if is_onto_itself and bucket.properties.document(NOTIFICATION):
+        meta[UPLOADED] = name_upload(version)
+    if key is None:
+        key = default_key(bucket)
+    require_allowed(bucket, key)
+    upload = await _copied_upload(store, call, found, version, kind, meta, key)
+    notes = read_notes(store, call, bucket, _source_of_tags(call, found, version))
+    written = await store_object(store, call, upload, notes)
+    assert written.version is not None
+    answer = copied(call, "CopyObjectResult", written.version)
+    answer.headers.extend(new_version_headers(written.version_id))
+    answer.headers.extend(source_headers(found))
+    answer.headers.extend(expiration_headers(bucket.properties, call.key, written.version))
+    return answer
+
+
+def _source_of_tags(call: S3Call, found: ReadResult, version: Version) -> Version | None:
+    """Return the version whose tags a copy keeps, None if the request has the tags."""
+    if _is_replaced(call, "x-amz-tagging-directive"):
+        return None
+    if tags_of(version):
+        rights = stored_rights(version)
+        call.request.access.require("GetObjectTagging", found.bucket.name, found.key, rights)
+    return version
+
+
+def copied(call: S3Call, root: str, made: Version) -> Answer:
+    """Return the answer to a copy that has made the version `made`."""
+    elements = [
+        element("LastModified", timestamp(wall_ms_of(made.stamp))),
+        element("ETag", f'"{etag_of(made.etag)}"'),
+        *checksum_elements(checksums_of(made)),
+    ]
+    answer = xml_answer(root, elements)
+    answer.headers.extend(encryption_headers(call, made))
+    return answer
+
+
+def checksum_elements(checksums: Mapping[str, str]) -> list[str]:
+    """Return XML elements for the checksums of an object."""
+    elements = [element(f"Checksum{name.upper()}", value) for name, value in checksums.items()]
+    types = {checksum_type(value) for value in checksums.values()}
+    return [*elements, *(element("ChecksumType", kind) for kind in types)]
+
+
+async def read_source(store: S3Store, call: S3Call) -> tuple[ReadResult, Version]:
+    """Return the object that a copy names as its source, if its conditions hold."""
+    raw, mark, version_text = call.fields[_SOURCE].partition(b"?versionId=")
+    version_id = check_version_id(version_text.decode("latin-1")) if mark else ""
+    try:
+        found, version = await _find_source(store, call, (*_read_place(raw), version_id))
+    except (NoSuchFile, AccessDenied):
+        if b"+" not in raw:
+            raise
+        # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
+        place = _read_place(raw.replace(b"+", b" "))
+        found, version = await _find_source(store, call, (*place, version_id))
+    require_owner(call, found.bucket, "x-amz-source-expected-bucket-owner")
+    given = {name: call.header(header) for header, name in _CONDITIONS.items()}
+    for name in ("if_match", "if_none_match"):
+        given[name] = quote_tags(given[name])
+    seconds = wall_ms_of(version.stamp) // 1000
+    if evaluate(f'"{etag_of(version.etag)}"', seconds, **given) != "serve":
+        raise S3Error(412, "PreconditionFailed", "A condition on the source does not hold.")
+    return found, version
+
+
+def _read_place(raw: bytes) -> tuple[str, str]:
+    """Return the bucket and the key in the name of a source."""
+    bucket, _, key = decode_text(unquote_to_bytes(raw)).removeprefix("/").partition("/")
+    if not bucket or not key:
+        raise S3Error(400, "InvalidArgument", "x-amz-copy-source must be BUCKET/KEY.")
+    return check_bucket(bucket), check_key(key)
+
+
+async def _find_source(store: S3Store, call: S3Call, place: Place) -> tuple[ReadResult, Version]:
+    try:
+        action = "GetObjectVersion" if place[2] else "GetObject"
+        return await find_allowed(store, call, action, place)
+    except S3Error as error:
+        if error.code != "MethodNotAllowed":
+            raise
+        raise S3Error(
+            400, "InvalidRequest", "The source of a copy request may not be a delete marker."
+        ) from None
+
+
+def source_headers(found: ReadResult) -> list[tuple[bytes, bytes]]:
+    """Return the header with the id of the version that was copied."""
+    if not found.version_id:
+        return []
+    return [(b"X-Amz-Copy-Source-Version-Id", found.version_id.encode())]
+
+
+def source_key(store: S3Store, call: S3Call, version: Version) -> bytes | None:
+    """Return the customer key that the client sent for the source of a copy, if it is the right
+    one."""
+    customer_key = read_customer_key(call, SOURCE)
+    if KEY_META in version.meta:
+        store.coordinator.encryption.content_key(version, customer_key)
+    else:
+        require_no_customer_key(customer_key)
+    return customer_key
+
+
+async def _copied_upload(
+    store: S3Store,
+    call: S3Call,
+    found: ReadResult,
+    version: Version,
+    kind: str,
+    meta: dict[str, str],
+    key: bytes | None,
+) -> Upload:
+    """Return the content of `version` as an upload with this content type and metadata.
+
+    `key` is the key to encrypt it with, None for no encryption.
+    """
+    customer_key = source_key(store, call, version)
+    encryption = store.coordinator.encryption
+    checksums, asked = checksums_of(version), call.header("x-amz-checksum-algorithm")
+    algorithm = next(iter(checksums), DEFAULT) if asked is None else read_algorithm(asked)
+    # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
+    is_encrypted_alike = key_kind(version) == kind_of(key)
+    if version.chunks and is_encrypted_alike and (asked is None or algorithm in checksums):
+        for name in (PARTS_META, *(CHECKSUM_MARK + each for each in checksums)):
+            if name in version.meta:
+                meta[name] = version.meta[name]
+        if key is not None:
+            # The content stays as it is, and only its key is encrypted anew.
+            content_key = encryption.content_key(version, customer_key)
+            meta[KEY_META] = await encryption.wrap(content_key, key)
+        etag = etag_of(version.etag)
+        return Upload(
+            body=StoredBody.of(version, found.replicas),
+            content_type=kind,
+            meta=meta,
+            describe=lambda: {"etag": etag},
+        )
+    pieces = store.coordinator.stream(found, version, 0, version.size, customer_key)
+    body = ObjectBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.aside)
+    return Upload(
+        body=body,
+        content_type=kind,
+        meta=meta,
+        key=key,
+        describe=partial(body.describe, key),
+    )
+
+
+def _is_replaced(call: S3Call, header: str) -> bool:
+    """Return True if a directive in a header says that the copy gets something new."""
+    directive = (call.header(header) or "COPY").upper()
+    if directive not in ("COPY", "REPLACE"):
+        raise S3Error(400, "InvalidArgument", f"{header} must be COPY or REPLACE.")
+    return directive == "REPLACE"
+
+
+def _refuse_unsupported(call: S3Call) -> None:
+    """Raise `S3Error` for an unsupported header. Those about the source are supported."""
+    fields = {n: v for n, v in call.fields.items() if not n.startswith(b"x-amz-copy-source")}
+    header = unsupported(fields, makes_object=True, heeded=OF_WRITES)
+    if header is not None:
+        raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")

@@ -1,0 +1,82 @@
+"""The conditions of a delete: the ETag, the size and the time of the object."""
+
+from __future__ import annotations
+
+from xml.etree import ElementTree
+
+import attrs
+
+from dynamo.features.conditions.rules.conditions import Refusal
+from dynamo.features.object_lock.s3_operations import read_date
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import etag_of
+from dynamo.features.s3.xml import child_text
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.record import Version
+from dynamo.rest.conditional_requests import evaluate, parse_date
+from dynamo.rest.reading.conditions import has_tags, quote_tags
+
+HEADERS = (b"if-match", b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
+ELEMENTS = ("ETag", "Size", "LastModifiedTime")
+"""The same conditions, for one object of a bulk delete."""
+
+
+@attrs.frozen
+class Expected:
+    """The object that a client expects to delete. None stands for any value."""
+
+    etags: str | None
+    """A list of ETags in quotes, or `*`."""
+
+    size: int | None
+    modified_s: int | None
+    """Seconds since the epoch. HTTP has no finer dates."""
+
+    @property
+    def tells_of_content(self) -> bool:
+        """True if the answer tells the client more than that there is an object."""
+        return has_tags(self.etags) or self.size is not None or self.modified_s is not None
+
+    def judge(self, current: Version | None) -> Refusal | None:
+        """Return why the delete may not happen, as a `Condition` does."""
+        if current is None:
+            return "differs" if self.etags is not None and not has_tags(self.etags) else "missing"
+        fits = (
+            evaluate(f'"{etag_of(current.etag)}"', None, if_match=self.etags) == "serve"
+            and self.size in (None, current.size)
+            and self.modified_s in (None, wall_ms_of(current.stamp) // 1000)
+        )
+        return None if fits else "differs"
+
+
+def expected_by_headers(call: S3Call) -> Expected | None:
+    """Return the conditions in the headers of a delete, or None if it has none."""
+    return _read(*(call.header(name.decode()) for name in HEADERS))
+
+
+def expected_by_element(asked: ElementTree.Element) -> Expected | None:
+    """Return the conditions for one object of a bulk delete, or None if it has none."""
+    return _read(*(child_text(asked, name) for name in ELEMENTS))
+
+
+def _read(etags: str | None, size: str | None, modified: str | None) -> Expected | None:
+    if etags is None and size is None and modified is None:
+        return None
+    return Expected(
+        quote_tags(etags),
+        None if size is None else _read_size(size.strip()),
+        None if modified is None else _read_time(modified),
+    )
+
+
+def _read_size(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 20):
+        raise S3Error(400, "InvalidArgument", "The size in a condition must be a number of bytes.")
+    return int(text)
+
+
+def _read_time(text: str) -> int:
+    """Return a date of HTTP or of ISO 8601 in seconds since the epoch."""
+    seconds = parse_date(text)
+    return read_date(text, "InvalidArgument") // 1000 if seconds is None else seconds

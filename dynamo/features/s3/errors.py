@@ -1,0 +1,114 @@
+"""Errors of the S3 API: their codes and their statuses."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dynamo.errors import (
+    AccessDenied,
+    BadRequest,
+    BucketExists,
+    BucketFull,
+    CallersFault,
+    DynamoError,
+    NoSuchBucket,
+    NoSuchFile,
+    NotOffered,
+    PreconditionFailed,
+    SettingsFull,
+    StorageFull,
+    TooLarge,
+    TooManyBuckets,
+    Unavailable,
+)
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.access.rules.post_policy import BadFormPolicy
+from dynamo.http.errors import MethodNotAllowed, status_of
+from dynamo.rest.conditional_requests import RangeNotSatisfiable
+
+XML = (b"Content-Type", b"application/xml")
+DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
+"""The first line of each answer in XML."""
+
+
+class S3Error(CallersFault):
+    """An error with a code that S3 clients know."""
+
+    def __init__(
+        self,
+        status: int,
+        code: str,
+        detail: str,
+        headers: Sequence[tuple[bytes, bytes]] = (),
+    ) -> None:
+        super().__init__(detail)
+        self.status, self.code, self.headers = status, code, headers
+
+
+_ACCESS_CODES = {
+    "unknown_key": (403, "InvalidAccessKeyId"),
+    "key_expired": (403, "ExpiredToken"),
+    "wrong_signature": (403, "SignatureDoesNotMatch"),
+    "clock_differs": (403, "RequestTimeTooSkewed"),
+    "bad_signature": (400, "AuthorizationHeaderMalformed"),
+    "bad_link": (400, "AuthorizationQueryParametersError"),
+    "bad_credentials": (400, "InvalidArgument"),
+    "no_hash": (400, "InvalidRequest"),
+}
+"""The status and the code for refused credentials. Everything else is `AccessDenied`."""
+
+_BAD_REQUEST_CODES = {
+    "digest_mismatch": "BadDigest",
+    "bad_digest": "InvalidDigest",
+    "incomplete_body": "IncompleteBody",
+    "missing_field": "InvalidRequest",
+    "bad_form": "MalformedPOSTRequest",
+    "customer_key_missing": "InvalidRequest",
+    "customer_key_unused": "InvalidRequest",
+    "bad_request": "InvalidRequest",
+}
+_CODES_OF_400 = {
+    "request_timeout": "RequestTimeout",
+    "headers_too_large": "RequestHeaderSectionTooLarge",
+    "uri_too_long": "RequestHeaderSectionTooLarge",
+}
+"""Errors for which HTTP has a status of its own. AWS answers 400, and clients go by that."""
+
+_CODES: dict[type[BaseException], str] = {
+    NoSuchBucket: "NoSuchBucket",
+    NoSuchFile: "NoSuchKey",
+    BucketExists: "BucketAlreadyExists",
+    TooManyBuckets: "TooManyBuckets",
+    PreconditionFailed: "PreconditionFailed",
+    RangeNotSatisfiable: "InvalidRange",
+    TooLarge: "EntityTooLarge",
+    MethodNotAllowed: "MethodNotAllowed",
+    NotOffered: "NotImplemented",
+    Unavailable: "SlowDown",
+    StorageFull: "SlowDown",
+    PolicyError: "MalformedPolicy",
+    BadFormPolicy: "InvalidPolicyDocument",
+}
+
+
+def code_of(error: BaseException) -> tuple[int, str]:
+    """Return the status and the S3 code of an error. Bugs in this program are `InternalError`."""
+    if isinstance(error, S3Error):
+        return error.status, error.code
+    status = status_of(error)
+    if status is None or not isinstance(error, DynamoError):
+        return 500, "InternalError"
+    if isinstance(error, AccessDenied):
+        return _ACCESS_CODES.get(error.code, (403, "AccessDenied"))
+    if isinstance(error, BadRequest):
+        if error.code in _CODES_OF_400:
+            return 400, _CODES_OF_400[error.code]
+        return status, _BAD_REQUEST_CODES.get(error.code, "InvalidArgument")
+    if isinstance(error, TooLarge):
+        return 400, "EntityTooLarge"
+    if isinstance(error, BucketFull | SettingsFull):
+        return 403, "QuotaExceeded"  # Clients would repeat a request after a status of 500 or more.
+    for kind in type(error).__mro__:
+        if kind in _CODES:
+            return status, _CODES[kind]
+    return status, "InvalidRequest" if status < 500 else "InternalError"

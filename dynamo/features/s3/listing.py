@@ -1,0 +1,158 @@
+"""Listings of a bucket, in both versions that S3 has."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Callable, Iterable, Mapping
+from urllib.parse import quote
+
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import checksum_type
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.rights.owners import owners_in
+from dynamo.features.s3.store import READS, S3Store, etag_of
+from dynamo.features.s3.xml import Name, element, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.requests import ListEntry, Page
+from dynamo.kernel.model.metadata import CHECKSUM_MARK
+from dynamo.rest.object_response import timestamp
+
+KEYS_MAX = 1000
+
+Encoder = Callable[[str], str]
+
+
+async def list_objects(store: S3Store, call: S3Call) -> Answer:
+    """List a bucket, by version 2 if the request has `list-type=2`."""
+    query = call.query
+    prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
+    call.request.access.require("list", call.bucket, prefix)
+    encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    is_v2 = query.get("list-type") == "2"
+    start = _start_of_v2(call) if is_v2 else _start_of_v1(call)
+    page = Page(objects=(), prefixes=(), next=None)
+    if limit:
+        page = await store.coordinator.list(
+            call.bucket,
+            prefix=prefix,
+            delimiter=delimiter,
+            start_after=start,
+            limit=limit,
+            options=READS,
+        )
+    elements = [
+        element("Name", call.bucket),
+        element("Prefix", encode(prefix)),
+        element("MaxKeys", limit),
+        *form_elements(call, encode, page.next is not None),
+    ]
+    elements += _fields_of_v2(call, page, encode) if is_v2 else _fields_of_v1(call, page, encode)
+    owner_of = owners_in(store, call.known_bucket)
+    shows_owner = not is_v2 or query.get("fetch-owner") == "true"
+    elements += [
+        _entry(listed, encode(listed.key), owner_of(listed.notes) if shows_owner else "")
+        for listed in page.objects
+    ]
+    elements += group_elements(page.prefixes, encode)
+    return xml_answer("ListBucketResult", elements)
+
+
+def _start_of_v1(call: S3Call) -> str:
+    """Return the key to start behind in version 1.
+
+    A marker inside a group stands for the whole group, which was on an earlier page.
+    """
+    marker, delimiter = call.query.get("marker", ""), call.query.get("delimiter", "")
+    prefix = call.query.get("prefix", "")
+    if delimiter and marker.startswith(prefix):
+        end = marker.find(delimiter, len(prefix))
+        if end >= 0:
+            return marker[: end + len(delimiter)]
+    return marker
+
+
+def _fields_of_v1(call: S3Call, page: Page, encode: Encoder) -> list[str]:
+    """Return the elements that only version 1 has."""
+    elements = [element("Marker", encode(call.query.get("marker", "")))]
+    if page.next is not None and call.query.get("delimiter"):
+        # Without a delimiter, clients go on behind the last key.
+        elements.append(element("NextMarker", encode(page.next)))
+    return elements
+
+
+def _start_of_v2(call: S3Call) -> str:
+    """Return the key to start behind in version 2."""
+    token = call.query.get("continuation-token")
+    return call.query.get("start-after", "") if not token else decode_token(token)
+
+
+def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:
+    """Return the elements that only version 2 has."""
+    elements = [element("KeyCount", len(page.objects) + len(page.prefixes))]
+    if "continuation-token" in call.query:
+        elements.append(element("ContinuationToken", call.query["continuation-token"]))
+    if call.query.get("start-after"):
+        elements.append(element("StartAfter", encode(call.query["start-after"])))
+    if page.next is not None:
+        elements.append(element("NextContinuationToken", encode_token(page.next)))
+    return elements
+
+
+def name_encoder(call: S3Call) -> Encoder:
+    """Return the function that encodes names, as the request's `encoding-type` asks for."""
+    kind = call.query.get("encoding-type")
+    if kind not in (None, "url"):
+        raise S3Error(400, "InvalidArgument", "encoding-type must be url.")
+    # A space becomes %20, because not all clients read a plus as a space.
+    return Name if kind is None else lambda name: quote(name, safe="/-_.~*")
+
+
+def encode_token(key: str) -> str:
+    """Return the token for the page after `key`."""
+    return base64.urlsafe_b64encode(key.encode()).decode()
+
+
+def decode_token(token: str) -> str:
+    """Return the key that a token stands for. Raise `S3Error` if it is none of ours."""
+    try:
+        key = base64.urlsafe_b64decode(token).decode()
+    except (binascii.Error, ValueError):
+        key = ""
+    if not key:
+        raise S3Error(400, "InvalidArgument", "The continuation token is wrong.")
+    return key
+
+
+def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str]:
+    """Return the elements that tell in which form a page is, and if others follow."""
+    elements = [element("IsTruncated", is_truncated)]
+    if delimiter := call.query.get("delimiter"):
+        elements.append(element("Delimiter", encode(delimiter)))
+    if "encoding-type" in call.query:
+        elements.append(element("EncodingType", "url"))
+    return elements
+
+
+def group_elements(groups: Iterable[str], encode: Encoder) -> list[str]:
+    """Return an element for each common prefix of a listing."""
+    return [element("CommonPrefixes", None, element("Prefix", encode(each))) for each in groups]
+
+
+def checksum_kinds(meta: Mapping[str, str]) -> str:
+    """Return the elements that name the algorithms of an object's checksums."""
+    checksums = {k: v for k, v in meta.items() if k.startswith(CHECKSUM_MARK)}
+    return "".join(
+        f"<ChecksumAlgorithm>{mark.removeprefix(CHECKSUM_MARK).upper()}</ChecksumAlgorithm>"
+        f"<ChecksumType>{checksum_type(value)}</ChecksumType>"
+        for mark, value in checksums.items()
+    )
+
+
+def _entry(listed: ListEntry, name: str, owner: str) -> str:
+    return (
+        f"<Contents>{element('Key', name)}"
+        f"<LastModified>{timestamp(listed.modified_ms)}</LastModified>"
+        f"<ETag>&quot;{etag_of(listed.etag)}&quot;</ETag>{checksum_kinds(listed.meta)}<Size>{listed.size}</Size>"
+        f"<StorageClass>STANDARD</StorageClass>{owner}</Contents>"
+    )

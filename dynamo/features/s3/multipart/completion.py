@@ -1,0 +1,439 @@
+"""Beginning, completing and aborting an upload."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Sequence
+from functools import partial
+from itertools import pairwise
+from typing import get_args
+from xml.etree import ElementTree
+
+import attrs
+
+from dynamo.errors import NoSuchFile, PreconditionFailed
+from dynamo.features.encryption.service import default_key
+from dynamo.features.lifecycle.s3_operations import abort_headers, expiration_headers
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import (
+    DEFAULT,
+    SIZES,
+    ChecksumType,
+    can_join,
+    claimed_checksums,
+    joint_checksum,
+    read_algorithm,
+)
+from dynamo.features.s3.copying import checksum_elements
+from dynamo.features.s3.encryption import encryption_headers, read_key
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.multipart.parts import require_customer_key
+from dynamo.features.s3.multipart.pending import (
+    CHECKSUM_META,
+    NONCE_META,
+    PendingUpload,
+    find_upload,
+    no_such_upload,
+    part_checksum,
+    store_for_upload,
+)
+from dynamo.features.s3.multipart.rights import require_beginning, require_going_on
+from dynamo.features.s3.multipart.unfinished import (
+    PARTS_MAX,
+    gather,
+    join_chunks,
+    remove_upload,
+)
+from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.store import (
+    READS,
+    WRITES,
+    S3Store,
+    checksums_of,
+    new_version_headers,
+    stored_meta,
+)
+from dynamo.features.s3.uploads import (
+    DEFAULT_TYPE,
+    read_condition,
+    read_document,
+    refuse_unsupported,
+)
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.http.errors import Answer
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.requests import Attempt, Upload, WriteResult, to_the_end
+from dynamo.kernel.model.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.parts import PARTS_META, Part, encode_parts
+from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
+from dynamo.kernel.model.upload_names import list_key, make_upload_id, marker, split_marker
+from dynamo.rest.parameters import read_attempt
+from dynamo.rest.reading.conditions import OF_WRITES
+
+PART_BYTES_MIN = 5 * 1024 * 1024
+"""Size that every part but the last must have."""
+
+UPLOAD_META = HIDDEN_MARK + "upload"
+"""Metadata with the id of the upload that made an object. So "complete" can be repeated."""
+
+_NUMBER = re.compile("[0-9]{1,9}")
+_REPEATS_MAX = 100
+"""Versions or uploads of one object among which a repeated request looks for its own."""
+
+_BODY_BYTES_MAX = 4 * 1024 * 1024
+_MARKS_OF_PART = 30
+"""As many tags and attributes describe a part that is listed with several checksums."""
+
+
+@attrs.frozen
+class _ListedPart:
+    """A part as the request to complete an upload lists it."""
+
+    number: int
+    etag: str
+    checksums: dict[str, str]
+    """Checksums by algorithm, in base64."""
+
+
+async def create(store: S3Store, call: S3Call) -> Answer:
+    """Begin an upload.
+
+    If the same request comes again, because its answer was lost, the answer names the same upload.
+    """
+    meta = require_beginning(call)
+    refuse_unsupported(call, makes_object=True)
+    key, chosen = read_key(call), _read_choice(call)
+    bucket = call.known_bucket
+    meta |= stored_meta(call.fields)
+    if chosen is not None:
+        meta[CHECKSUM_META] = " ".join(chosen)
+    upload = Upload(
+        body=BufferedBody(b""),
+        content_type=call.header("content-type") or DEFAULT_TYPE,
+        meta=meta,
+        notes=read_notes(store, call, bucket),
+        key=default_key(bucket) if key is None else key,
+    )
+    begun_ms = store.coordinator.buckets.wall_ms()
+    attempt = read_attempt(call.request)
+    unique = store.new_id() if attempt is None else attempt.write.hex()
+    upload_id = make_upload_id(begun_ms, unique)
+    if attempt is not None and not attempt.first:
+        upload_id = await _find_earlier_upload(store, call, unique) or upload_id
+    written = await store.coordinator.put(
+        call.bucket,
+        marker(call.key, upload_id),
+        upload,
+        options=WRITES,
+        left=call.request.has_client_left,
+    )
+    elements = (
+        element("Bucket", call.bucket),
+        element("Key", call.key),
+        element("UploadId", upload_id),
+    )
+    answer = xml_answer("InitiateMultipartUploadResult", elements)
+    answer.headers.extend(abort_headers(bucket.properties, call.key, begun_ms))
+    if chosen is not None:
+        answer.headers.append((b"X-Amz-Checksum-Algorithm", chosen[0].upper().encode()))
+        answer.headers.append((b"X-Amz-Checksum-Type", chosen[1].encode()))
+    assert written.version is not None
+    answer.headers.extend(encryption_headers(call, written.version))
+    return answer
+
+
+async def _find_earlier_upload(store: S3Store, call: S3Call, unique: str) -> str | None:
+    """Return the id of the upload that an earlier try of this request has begun, or None.
+
+    `unique` is the end of the id. All tries of a request share it.
+    """
+    page = await store.coordinator.list(
+        call.bucket,
+        prefix=marker(call.key, ""),
+        delimiter="",
+        start_after="",
+        limit=_REPEATS_MAX,
+        options=READS,
+    )
+    ids = (split_marker(entry.key)[1] for entry in page.objects)
+    return next((upload_id for upload_id in ids if upload_id.endswith(unique)), None)
+
+
+def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
+    """Return the algorithm and the type of the checksum that the client wants, or None."""
+    name, kind = call.header("x-amz-checksum-algorithm"), call.header("x-amz-checksum-type")
+    if name is None:
+        if kind is not None:
+            raise _invalid("x-amz-checksum-type needs x-amz-checksum-algorithm as well.")
+        return None
+    algorithm = read_algorithm(name)
+    if kind is None:
+        kind = "FULL_OBJECT" if algorithm == DEFAULT else "COMPOSITE"
+    for known in get_args(ChecksumType):
+        if kind == known and can_join(algorithm, known):
+            return algorithm, known
+    raise _invalid(f"The checksum type {kind} cannot be used with the algorithm {algorithm}.")
+
+
+async def complete(store: S3Store, call: S3Call) -> Answer:
+    """Make the object from the parts that the body lists.
+
+    If the same request comes again, because its answer was lost, it succeeds again. With other
+    parts it fails, because the object does not consist of these. If the client disconnects after
+    the object was stored, the upload is deleted all the same.
+    """
+    await require_going_on(call, partial(_find_upload_or_object, store, call), makes_object=True)
+    refuse_unsupported(call, heeded=OF_WRITES)
+    claimed_checksums(call.fields)  # Refuse a malformed checksum before all parts are read.
+    data = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
+    return await _completion_answer(store, call, *await to_the_end(_finish(store, call, data)))
+
+
+async def _finish(store: S3Store, call: S3Call, data: bytes) -> tuple[Version, str]:
+    """Make the object from the parts that `data` lists, and delete the upload.
+
+    Return the object's version, and the version's id.
+    """
+    asked = read_parts(data)
+    try:
+        made, version_id = await _join_parts(store, call, asked)
+    except (S3Error, PreconditionFailed):
+        # Another try may have made the object, and ended the upload since.
+        done = await _find_made_object(store, call)
+        if done is None:
+            raise
+        made, version_id = done
+    if made.etag != _joint_etag([each.etag for each in asked]):
+        raise no_such_upload()
+    await remove_upload(store.coordinator, call.bucket, call.key, call.query["uploadId"])
+    return made, version_id
+
+
+async def _join_parts(
+    store: S3Store, call: S3Call, asked: list[_ListedPart]
+) -> tuple[Version, str]:
+    upload = await find_upload(store, call)
+    require_customer_key(store, call, upload)
+    stored = await gather(_read_part(store, upload, each.number) for each in asked)
+    parts = [
+        _check_part(upload, each, part, is_last=each is asked[-1])
+        for each, part in zip(asked, stored, strict=True)
+    ]
+    listed = [_part_of(upload, each.number, part) for each, part in zip(asked, parts, strict=True)]
+    algorithm, checksum = _joint_checksum(call, upload, listed)
+    _check_size(call, sum(part.size for part in parts))
+    meta = {CHECKSUM_MARK + algorithm: checksum}
+    written = await _make_object(store, call, upload, parts, listed, meta)
+    assert written.version is not None
+    return written.version, written.version_id
+
+
+async def _make_object(
+    store: S3Store,
+    call: S3Call,
+    upload: PendingUpload,
+    parts: list[Version],
+    listed: list[Part],
+    checksum: dict[str, str],
+) -> WriteResult:
+    """Store the object that consists of these parts. `checksum` is the metadata with its
+    checksum."""
+    meta = {**upload.version.meta, UPLOAD_META: upload.id, **checksum}
+    meta.pop(CHECKSUM_META, None)
+    # The list of the parts becomes one more chunk of the object.
+    data, meta[PARTS_META] = encode_parts(listed)
+    part_list = Upload(body=BufferedBody(data), in_chunks=True, is_plain=True, is_counted=True)
+    await store_for_upload(store, call, list_key(upload.key, upload.id), part_list)
+    etag = _joint_etag([part.etag for part in parts])
+    condition = read_condition(call)
+    members = tuple(member.name for member in store.coordinator.view.ring.members)
+    return await store.coordinator.put(
+        upload.bucket,
+        upload.key,
+        Upload(
+            body=join_chunks(parts, data, members),
+            content_type=upload.version.content_type,
+            meta=meta,
+            notes={note.name: note.text for note in upload.version.notes},
+            describe=lambda: {"etag": etag},
+            is_counted=True,
+        ),
+        options=WRITES,
+        condition=condition,
+        attempt=_attempt_of(upload) if condition is None else read_attempt(call.request),
+        left=call.request.has_client_left,
+    )
+
+
+def _attempt_of(upload: PendingUpload) -> Attempt:
+    """Return the id that all requests share which complete an upload without a condition.
+
+    One with a condition has an id of its own, because after a 412 a later one is judged anew.
+    """
+    return Attempt(hashlib.blake2b(upload.id.encode(), digest_size=RETRY_KEY_BYTES).digest())
+
+
+async def abort(store: S3Store, call: S3Call) -> Answer:
+    """Delete an upload and its parts.
+
+    If the same request comes again, because its answer was lost, it succeeds again.
+    """
+    call.request.access.require("write", call.bucket, call.key)
+    refuse_unsupported(call)
+    attempt = read_attempt(call.request)
+    try:
+        upload = await find_upload(store, call)
+    except S3Error:
+        if attempt is None or attempt.first or await _find_made_object(store, call) is not None:
+            raise
+        return Answer(204, [])
+    await remove_upload(store.coordinator, call.bucket, call.key, upload.id)
+    return Answer(204, [])
+
+
+def read_parts(data: bytes) -> list[_ListedPart]:
+    """Return the parts that the body of a request lists."""
+    root = parse(data, "CompleteMultipartUpload", marks_max=PARTS_MAX * _MARKS_OF_PART)
+    asked = [_read_listed_part(each) for each in root.findall("Part")]
+    if not asked:
+        raise S3Error(400, "MalformedXML", "List at least one part.")
+    if any(later.number <= earlier.number for earlier, later in pairwise(asked)):
+        raise S3Error(400, "InvalidPartOrder", "The parts must be listed by ascending numbers.")
+    return asked
+
+
+def _read_listed_part(part: ElementTree.Element) -> _ListedPart:
+    number = (child_text(part, "PartNumber") or "").strip()
+    if _NUMBER.fullmatch(number) is None or not 1 <= int(number) <= PARTS_MAX:
+        raise S3Error(400, "MalformedXML", f"Each part has a PartNumber from 1 to {PARTS_MAX}.")
+    texts = {name: child_text(part, f"Checksum{name.upper()}") for name in SIZES}
+    checksums = {name: value.strip() for name, value in texts.items() if value}
+    return _ListedPart(int(number), (child_text(part, "ETag") or "").strip().strip('"'), checksums)
+
+
+async def _read_part(store: S3Store, upload: PendingUpload, number: int) -> Version | None:
+    try:
+        return (await store.find(upload.bucket, upload.part(number)))[1]
+    except NoSuchFile:
+        return None
+
+
+def _check_part(
+    upload: PendingUpload, asked: _ListedPart, part: Version | None, *, is_last: bool
+) -> Version:
+    """Return a stored part if it is the one that the client means."""
+    stored = {} if part is None else checksums_of(part)
+    is_other = any(stored.get(name, value) != value for name, value in asked.checksums.items())
+    if part is None or part.etag != asked.etag or is_other:
+        raise S3Error(
+            400, "InvalidPart", f"Part {asked.number} was not uploaded with this ETag or checksum."
+        )
+    chosen = upload.chosen_checksum
+    if chosen is not None and chosen[1] == "COMPOSITE" and chosen[0] not in asked.checksums:
+        raise _invalid(
+            f"The upload began with the checksum {chosen[0]}, so list it for each part. It is "
+            f"missing for part {asked.number}."
+        )
+    if part.size < PART_BYTES_MIN and not is_last:
+        raise S3Error(
+            400,
+            "EntityTooSmall",
+            f"Part {asked.number} has {part.size} bytes. All parts but the last need "
+            f"{PART_BYTES_MIN}.",
+        )
+    return part
+
+
+def _part_of(upload: PendingUpload, number: int, part: Version) -> Part:
+    nonce = base64.b64decode(part.meta.get(NONCE_META, ""))
+    return Part(number, part.size, part_checksum(part.meta, upload.algorithm), nonce)
+
+
+def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) -> tuple[str, str]:
+    """Return the algorithm and the checksum of the object, if it fits that of the request."""
+    algorithm, kind = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
+    asked = call.header("x-amz-checksum-type")
+    if asked not in (None, kind):
+        raise _invalid(f"The upload began with the checksum type {kind}, not {asked}.")
+    made = joint_checksum(algorithm, kind, [(part.checksum, part.size) for part in parts])
+    for name, value in claimed_checksums(call.fields).items():
+        if name != algorithm:
+            raise _invalid(f"The upload has the checksum {algorithm}, not {name}.")
+        if value.partition("-")[0] != made.partition("-")[0]:
+            raise S3Error(400, "BadDigest", f"The {name.upper()} is not that of the object.")
+    return algorithm, made
+
+
+def _check_size(call: S3Call, size: int) -> None:
+    """Raise `S3Error` if the client expects the object to have another size."""
+    expected = call.header("x-amz-mp-object-size")
+    if expected is not None and expected.strip() != str(size):
+        raise _invalid(f"The parts have {size} bytes, but x-amz-mp-object-size is {expected}.")
+
+
+async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
+    """Return the version that stores the upload, or else the one that the upload has made."""
+    try:
+        return (await find_upload(store, call)).version
+    except S3Error:
+        done = await _find_made_object(store, call)
+        if done is None:
+            raise
+        return done[0]
+
+
+async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:
+    """Return the version that the upload has made, and the version's id, or None."""
+    page = await store.coordinator.list_versions(
+        call.bucket,
+        prefix=call.key,
+        delimiter="",
+        start_after=("", ""),
+        limit=_REPEATS_MAX,
+        options=READS,
+    )
+    bucket = await store.coordinator.find_bucket(call.bucket)
+    for found in page.versions:
+        if (found.key, found.version.meta.get(UPLOAD_META)) == (call.key, call.query["uploadId"]):
+            return found.version, found.id if versioning_of(bucket.properties) else ""
+    return None
+
+
+def _joint_etag(etags: list[str]) -> str:
+    """Return the MD5 over the MD5s of all parts, a hyphen, and their number, as on AWS.
+
+    Return "" if one of `etags` is no MD5, as no part can have it.
+    """
+    try:
+        joined = b"".join(map(bytes.fromhex, etags))
+    except ValueError:
+        return ""
+    return f"{hashlib.md5(joined, usedforsecurity=False).hexdigest()}-{len(etags)}"
+
+
+async def _completion_answer(
+    store: S3Store, call: S3Call, made: Version, version_id: str
+) -> Answer:
+    """Return the answer for an object that was made from its parts."""
+    bucket = await store.coordinator.find_bucket(call.bucket)
+    scheme = "https" if call.request.isSecure() else "http"
+    host = (call.header("host") or "").strip()
+    elements = [
+        element("Location", f"{scheme}://{host}{call.request.path.decode('latin-1')}"),
+        element("Bucket", call.bucket),
+        element("Key", call.key),
+        element("ETag", f'"{made.etag}"'),
+        *checksum_elements(checksums_of(made)),
+    ]
+    answer = xml_answer("CompleteMultipartUploadResult", elements)
+    answer.headers.extend(encryption_headers(call, made))
+    answer.headers.extend(new_version_headers(version_id))
+    answer.headers.extend(expiration_headers(bucket.properties, call.key, made))
+    return answer
+
+
+def _invalid(detail: str) -> S3Error:
+    return S3Error(400, "InvalidRequest", detail)

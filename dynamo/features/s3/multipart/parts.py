@@ -1,0 +1,179 @@
+"""Storing the parts of an upload."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+from collections.abc import AsyncGenerator, AsyncIterator
+from functools import partial
+
+from msgspec.structs import replace
+
+from dynamo.errors import CallersFault, TooLarge
+from dynamo.features.encryption.rules import NONCE_BYTES, crypt_from
+from dynamo.features.encryption.service import KEY_META, key_kind
+from dynamo.features.s3.bodies import ObjectBody, SentDigests
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import claimed_checksums
+from dynamo.features.s3.copying import copied, read_source, source_headers, source_key
+from dynamo.features.s3.encryption import read_customer_key
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.multipart.pending import (
+    NONCE_META,
+    PendingUpload,
+    find_upload,
+    store_for_upload,
+)
+from dynamo.features.s3.multipart.rights import require_going_on
+from dynamo.features.s3.multipart.unfinished import PARTS_MAX, find_parts
+from dynamo.features.s3.objects import written_headers
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_upload
+from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, StreamedBody
+from dynamo.kernel.coordinator.requests import Upload, require_client
+from dynamo.kernel.model.record import Version
+from dynamo.rest.parameters import read_attempt
+
+_RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
+
+
+async def put_part(store: S3Store, call: S3Call) -> Answer:
+    """Store one part. A part that is sent again replaces the earlier one."""
+
+    async def find() -> Version:
+        return (await find_upload(store, call)).version
+
+    await require_going_on(call, find, makes_object=False)
+    number = call.number("partNumber", 0, PARTS_MAX + 1)
+    if not 1 <= number <= PARTS_MAX:
+        raise S3Error(
+            400, "InvalidArgument", f"The part number must be a whole number from 1 to {PARTS_MAX}."
+        )
+    upload = await find_upload(store, call)
+    if b"x-amz-copy-source" in call.fields:
+        return await _copy_part(store, call, upload, number)
+    _require_algorithm(call, upload)
+    key = _customer_key(store, call, upload)
+    body = read_upload(store, call, key, upload.algorithm)
+    made = await _store(store, call, upload, number, body)
+    return Answer(200, written_headers(call, made))
+
+
+async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number: int) -> Answer:
+    """Store a part that is a range of another object."""
+    key = _customer_key(store, call, upload)
+    found, version = await read_source(store, call)
+    from_key = source_key(store, call, version)
+    start, stop = _source_range(call, version.size)
+    pieces = store.coordinator.stream(found, version, start, stop, from_key)
+    source = StreamedBody(_while_client_stays(call, pieces), stop - start)
+    body = ObjectBody(source, SentDigests(), upload.algorithm, store.aside)
+    part = Upload(body=body, key=key, describe=partial(body.describe, key))
+    answer = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
+    answer.headers.extend(source_headers(found))
+    return answer
+
+
+async def _while_client_stays(
+    call: S3Call, pieces: AsyncIterator[bytes]
+) -> AsyncGenerator[bytes, None]:
+    async for piece in pieces:
+        require_client(call.request.has_client_left)
+        yield piece
+
+
+async def _store(
+    store: S3Store, call: S3Call, upload: PendingUpload, number: int, part: Upload
+) -> Version:
+    """Store a part, encrypted if the upload is, and return its version."""
+    await _require_fit(store, upload, number, part.body.length or 0)
+    meta, encrypt = {}, None
+    if KEY_META in upload.version.meta:
+        content_key = store.coordinator.encryption.content_key(upload.version, part.key)
+        # Parts share a key, so each needs a nonce of its own, also one that is sent again.
+        nonce = os.urandom(NONCE_BYTES)
+        encrypt = crypt_from(content_key, nonce)
+        meta = {
+            KEY_META: upload.version.meta[KEY_META],
+            NONCE_META: base64.b64encode(nonce).decode(),
+        }
+    body = replace(part, meta=meta, encrypt=encrypt, is_plain=True, in_chunks=True)
+    attempt = read_attempt(call.request)
+    return await store_for_upload(store, call, upload.part(number), body, attempt)
+
+
+async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size: int) -> None:
+    """Raise `TooLarge` if the object would have too many bytes with this part.
+
+    Otherwise the client would learn that only after it has sent all parts.
+    """
+    if number * size <= FILE_BYTES_MAX:
+        return  # The parts of an upload usually have one size and no gaps.
+    stored = await find_parts(store.coordinator, upload.bucket, upload.key, upload.id)
+    others = sum(each.size for each in stored if each.key != upload.part(number))
+    if others + size > FILE_BYTES_MAX:
+        raise TooLarge("object", FILE_BYTES_MAX)
+
+
+def require_customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> None:
+    """Raise `S3Error` if a request that needs no customer key has another one than its upload."""
+    if read_customer_key(call) is not None:
+        _customer_key(store, call, upload)
+
+
+def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes | None:
+    """Return the customer key for the parts of an upload, if it has one.
+
+    Raise `S3Error` if it is not the one that the upload began with.
+    """
+    customer_key = read_customer_key(call)
+    if (customer_key is not None) != (key_kind(upload.version) == "customer"):
+        raise S3Error(
+            400,
+            "InvalidRequest",
+            "Send a customer key with each part if the upload began with one, and else with none.",
+        )
+    if customer_key is not None:
+        try:
+            store.coordinator.encryption.content_key(upload.version, customer_key)
+        except CallersFault:
+            raise S3Error(
+                400, "InvalidRequest", "The upload began with another customer key."
+            ) from None
+    return customer_key
+
+
+def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
+    """Refuse a part whose checksum has another algorithm than the client chose for the upload."""
+    chosen = upload.chosen_checksum
+    for algorithm in claimed_checksums(call.fields):
+        if chosen is not None and algorithm != chosen[0]:
+            raise S3Error(
+                400,
+                "InvalidRequest",
+                f"The upload began with the checksum {chosen[0]}, but the part has {algorithm}.",
+            )
+
+
+def _source_range(call: S3Call, size: int) -> tuple[int, int]:
+    """Return the first byte to copy and the byte behind the last one."""
+    asked = call.header("x-amz-copy-source-range")
+    if asked is None:
+        return 0, size
+    found = _RANGE.fullmatch(asked)
+    first, last = (int(found[1]), int(found[2])) if found else (1, 0)
+    if first > last:
+        raise S3Error(
+            400, "InvalidArgument", "x-amz-copy-source-range must have the form bytes=FIRST-LAST."
+        )
+    if first >= size:
+        raise S3Error(
+            400, "InvalidRequest", f"The range lies outside the source, which has {size} bytes."
+        )
+    if last >= size:
+        raise S3Error(
+            400, "InvalidRange", f"The range ends outside the source, which has {size} bytes."
+        )
+    return first, last + 1

@@ -1,0 +1,150 @@
+"""Uploads that are not complete, as they are stored."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import AsyncIterator
+
+import attrs
+
+from dynamo.errors import NoSuchFile
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import DEFAULT, ChecksumType
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import READS, WRITES, S3Store
+from dynamo.kernel.coordinator.requests import Attempt, ListEntry, Upload, to_the_end
+from dynamo.kernel.model.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.model.upload_names import MARKERS, marker, parts_prefix, split_marker
+
+CHECKSUM_META = HIDDEN_MARK + "upload-checksum"
+"""Metadata of an upload with the checksum that its client chose: the algorithm and the type."""
+
+NONCE_META = HIDDEN_MARK + "nonce"
+"""Metadata of a part with the nonce that it was encrypted with."""
+
+_LIST_MAX = 1000
+_LAST = "\U0010ffff"
+"""The last of all characters. A marker that ends in it lies behind all names of a group."""
+
+
+@attrs.frozen
+class PendingUpload:
+    """An upload that is not complete."""
+
+    bucket: str
+    key: str
+    id: str
+    version: Version
+    """The version that stores the upload itself. It has the headers of the future object."""
+
+    @property
+    def chosen_checksum(self) -> tuple[str, ChecksumType] | None:
+        """The algorithm and the type that the client chose, or None if it chose none."""
+        return read_choice(self.version.meta.get(CHECKSUM_META))
+
+    @property
+    def algorithm(self) -> str:
+        """The algorithm of the checksum that the object will have."""
+        chosen = self.chosen_checksum
+        return DEFAULT if chosen is None else chosen[0]
+
+    def part(self, number: int) -> str:
+        """Return the key under which a part is stored."""
+        return f"{parts_prefix(self.key, self.id)}{number:05d}"
+
+
+def read_choice(stored: str | None) -> tuple[str, ChecksumType] | None:
+    """Return the algorithm and the type from the value of `CHECKSUM_META`."""
+    if stored is None:
+        return None
+    algorithm, _, kind = stored.partition(" ")
+    return algorithm, "COMPOSITE" if kind == "COMPOSITE" else "FULL_OBJECT"
+
+
+def part_checksum(meta: dict[str, str], algorithm: str) -> bytes:
+    """Return the checksum of a part, which has the metadata `meta`."""
+    return base64.b64decode(meta.get(CHECKSUM_MARK + algorithm, ""))
+
+
+async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
+    """Return the upload that a request names. Raise `S3Error` if there is none."""
+    upload_id = call.query["uploadId"]
+    if "\0" not in upload_id:
+        try:
+            _, version = await store.find(call.bucket, marker(call.key, upload_id))
+            return PendingUpload(call.bucket, call.key, upload_id, version)
+        except NoSuchFile:
+            pass
+    raise no_such_upload()
+
+
+def no_such_upload() -> S3Error:
+    """Return the error for an upload that does not exist, or not any more."""
+    return S3Error(404, "NoSuchUpload", "There is no such upload. It was completed or aborted.")
+
+
+async def store_for_upload(
+    store: S3Store, call: S3Call, key: str, body: Upload, attempt: Attempt | None = None
+) -> Version:
+    """Store a part of the upload that a request names, or the list of its parts, under `key`.
+
+    Raise `S3Error` if the upload ends meanwhile. What was stored is then deleted, because nothing
+    else would delete it. This also happens if the client has disconnected.
+    """
+
+    async def work() -> Version:
+        written = await store.coordinator.put(
+            call.bucket,
+            key,
+            body,
+            options=WRITES,
+            attempt=attempt,
+            left=call.request.has_client_left,
+        )
+        assert written.version is not None
+        try:
+            await find_upload(store, call)
+        except S3Error:
+            await store.coordinator.delete(call.bucket, key, options=WRITES)
+            raise
+        return written.version
+
+    return await to_the_end(work())
+
+
+async def iter_uploads(
+    store: S3Store, bucket: str, prefix: str, delimiter: str, key: str, upload_id: str
+) -> AsyncIterator[tuple[str, ListEntry | None]]:
+    """Yield the uploads of a bucket in order, each with the key of its object.
+
+    `key` and `upload_id` name the last one of the page before. If there is a `delimiter`, keys that
+    have it behind the `prefix` are yielded as one group, with None for the upload.
+    """
+    start = marker(key, upload_id or _LAST) if key else ""
+    last = ""
+    while True:
+        page = await store.coordinator.list(
+            bucket,
+            prefix=MARKERS + prefix,
+            delimiter="",
+            start_after=start,
+            limit=_LIST_MAX,
+            options=READS,
+        )
+        for entry in page.objects:
+            name, _ = split_marker(entry.key)
+            end = name.find(delimiter, len(prefix)) if delimiter else -1
+            if end < 0:
+                yield name, entry
+                continue
+            group = name[: end + len(delimiter)]
+            if group != last and not key.startswith(group):
+                yield group, None
+            last = group
+        if page.next is None:
+            return
+        start = page.next
+        if last and split_marker(start)[0].startswith(last):
+            # Leave out the rest of this group. Names with the last character may lie behind this.
+            start = max(start, f"{MARKERS}{last}{_LAST}")

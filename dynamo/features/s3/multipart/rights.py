@@ -1,0 +1,53 @@
+"""The right to add parts to an upload, and to complete it.
+
+A bucket policy may demand headers of an upload, such as an ACL or encryption. Clients send them
+only when they begin the upload. So the upload keeps them, and the policy sees them again later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from urllib.parse import parse_qsl, urlencode
+
+from dynamo.features.access.condition_values import MAKES_NO_OBJECT, show_to_policy
+from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.kernel.model.metadata import HIDDEN_MARK
+from dynamo.kernel.model.record import Version
+
+HEADERS_META = HIDDEN_MARK + "upload-headers"
+"""Metadata with those headers. The object keeps it, because a client may repeat the completion."""
+
+_NAMES = (b"x-amz-acl", b"x-amz-server-side-encryption", b"x-amz-storage-class", b"x-amz-tagging")
+_PREFIXES = (b"x-amz-grant-", b"x-amz-object-lock-")
+
+
+def require_beginning(call: S3Call) -> dict[str, str]:
+    """Raise `AccessDenied` unless the client may begin an upload. Return metadata for it."""
+    show_to_policy(call.request, {MAKES_NO_OBJECT: b""})
+    call.request.access.require("write", call.bucket, call.key)
+    kept = [(n, v) for n, v in call.fields.items() if n in _NAMES or n.startswith(_PREFIXES)]
+    return {HEADERS_META: urlencode(kept)} if kept and _has_policy(call) else {}
+
+
+async def require_going_on(
+    call: S3Call, find: Callable[[], Awaitable[Version]], *, makes_object: bool
+) -> None:
+    """Raise `AccessDenied` unless the client may go on with the upload that a call names.
+
+    `find` returns the version that has the upload's metadata, or raises `S3Error`.
+    """
+    if _has_policy(call):
+        shown = {} if makes_object else {MAKES_NO_OBJECT: b""}
+        with suppress(S3Error):  # Only a client with the right learns that there is no upload.
+            text = (await find()).meta.get(HEADERS_META, "")
+            for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
+                shown[name.encode("latin-1")] = value.encode("latin-1")
+        show_to_policy(call.request, shown)
+    call.request.access.require("write", call.bucket, call.key)
+
+
+def _has_policy(call: S3Call) -> bool:
+    return bool(call.known_bucket.properties.document(POLICY))

@@ -1,0 +1,119 @@
+"""Uploads in several parts that are not complete, as S3 clients make them.
+
+They lie in companions of the object (`dynamo.kernel.ring.ring.position`), which no listing shows:
+
+    \\0 upload/KEY \\0 UPLOAD        the upload itself, with the headers of the future object
+    KEY \\0 part/UPLOAD/NUMBER      a part
+    KEY \\0 list/UPLOAD             the list of all parts, while the upload is completed
+
+The id of an upload begins with the time at which it began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Iterable
+from typing import Any, TypeVar
+
+from blake3 import blake3
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import ListEntry, RequestOptions, to_the_end
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.model.upload_names import list_key, marker, parts_prefix
+
+PARTS_MAX = 10_000
+_PAGE_MAX = 1000
+_AT_ONCE = 64
+"""Operations that `gather` runs at the same time."""
+
+STRICT = RequestOptions(quorum="strict")
+
+T = TypeVar("T")
+
+
+async def find_parts(
+    coordinator: Coordinator,
+    bucket: str,
+    key: str,
+    upload_id: str,
+    after: int = 0,
+    limit: int = PARTS_MAX,
+) -> list[ListEntry]:
+    """Return up to `limit` parts with a number above `after`."""
+    found: list[ListEntry] = []
+    prefix = parts_prefix(key, upload_id)
+    start = f"{prefix}{after:05d}" if after else ""
+    while len(found) < limit:
+        page = await coordinator.list(
+            bucket,
+            prefix=prefix,
+            delimiter="",
+            start_after=start,
+            limit=min(limit - len(found), _PAGE_MAX),
+            options=STRICT,
+        )
+        found += page.objects
+        if page.next is None:
+            break
+        start = page.next
+    return found
+
+
+def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
+    """Return the content of all parts, one after another, and their list, if any, behind it."""
+    full = [part for part in parts if part.size]
+    sizes = [stop - start for part in full for _, start, stop in part.spans(0, part.size)]
+    is_uniform = all(size == CHUNK_BYTES for size in sizes[:-1])
+    chunks = [digest for part in parts for digest in part.chunks]
+    if part_list:
+        chunks.append(blake3(part_list).digest())
+        sizes.append(len(part_list))
+    return StoredBody(
+        size=sum(part.size for part in parts),
+        etag="",
+        chunk_size=CHUNK_BYTES,
+        chunks=tuple(chunks),
+        sizes=() if is_uniform else tuple(sizes),
+        holders=holders,
+    )
+
+
+async def remove_upload(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> None:
+    """Delete the parts of an upload and their list, and then the upload itself.
+
+    A part or a list may arrive meanwhile. The request that stores it looks for the upload again
+    afterwards. If the upload is gone, that request deletes what it has stored. So this function
+    only has to delete what came before. It goes on if the client leaves, because nobody would find
+    what is left.
+    """
+
+    async def work() -> None:
+        await _delete_all(coordinator, bucket, await _stored(coordinator, bucket, key, upload_id))
+        await _delete_all(coordinator, bucket, [marker(key, upload_id)])
+        await _delete_all(coordinator, bucket, await _stored(coordinator, bucket, key, upload_id))
+
+    await to_the_end(work())
+
+
+async def _stored(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> list[str]:
+    """Return the keys under which the parts of an upload and their list may be stored."""
+    parts = await find_parts(coordinator, bucket, key, upload_id)
+    return [list_key(key, upload_id), *(part.key for part in parts)]
+
+
+async def _delete_all(coordinator: Coordinator, bucket: str, keys: list[str]) -> None:
+    await gather(coordinator.delete(bucket, each, options=STRICT) for each in keys)
+
+
+async def gather(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Await all of `work`, `_AT_ONCE` at a time, and return the results in order."""
+    waiting, results = list(work), []
+    for at in range(0, len(waiting), _AT_ONCE):
+        some = [Deferred.fromCoroutine(each) for each in waiting[at : at + _AT_ONCE]]
+        try:
+            results += await gatherResults(some, consumeErrors=True)
+        except FirstError as error:
+            error.subFailure.raiseException()
+    return results

@@ -1,0 +1,188 @@
+"""Operations on single objects: PUT, GET and HEAD."""
+
+from __future__ import annotations
+
+import base64
+
+from dynamo.features.encryption.service import KEY_META, require_no_customer_key
+from dynamo.features.lifecycle.s3_operations import expiration_headers
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import checksum_type
+from dynamo.features.s3.copying import copy
+from dynamo.features.s3.encryption import (
+    encryption_headers,
+    read_customer_key,
+    read_key,
+    refuse_on_reads,
+)
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.notes import note_headers, read_notes
+from dynamo.features.s3.rights.stored import find_allowed
+from dynamo.features.s3.store import (
+    META,
+    S3Store,
+    checksums_of,
+    etag_of,
+    new_version_headers,
+    version_headers,
+)
+from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
+from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.model.parts import PARTS_META, Part, parts_count
+from dynamo.kernel.model.record import Version
+from dynamo.rest.object_response import (
+    Presentation,
+    header_value,
+    meta_headers,
+    serve_despite_replacement,
+    serve_version,
+)
+from dynamo.rest.reading.conditions import OF_WRITES, quote_tags
+
+Headers = list[tuple[bytes, bytes]]
+
+_OVERRIDES = {
+    "response-cache-control": b"Cache-Control",
+    "response-content-disposition": b"Content-Disposition",
+    "response-content-encoding": b"Content-Encoding",
+    "response-content-language": b"Content-Language",
+    "response-expires": b"Expires",
+}
+_CONTENT_TYPE = "response-content-type"
+_OVERRIDING = frozenset((*_OVERRIDES, _CONTENT_TYPE))
+
+
+async def put(store: S3Store, call: S3Call) -> Answer:
+    """Store an object, or copy one if the request names a source."""
+    call.request.access.require("write", call.bucket, call.key)
+    if b"x-amz-copy-source" in call.fields:
+        return await copy(store, call)
+    upload = read_upload(store, call, read_key(call))
+    bucket = call.known_bucket
+    notes = read_notes(store, call, bucket)
+    written = await store_object(store, call, upload, notes)
+    assert written.version is not None
+    headers = written_headers(call, written.version)
+    headers += expiration_headers(bucket.properties, call.key, written.version)
+    return Answer(200, headers + new_version_headers(written.version_id))
+
+
+def written_headers(call: S3Call, made: Version) -> Headers:
+    """Return the headers that tell a client of the version that it has written."""
+    return [
+        (b"ETag", b'"%s"' % etag_of(made.etag).encode()),
+        *checksum_headers(made),
+        *encryption_headers(call, made),
+    ]
+
+
+async def get(store: S3Store, call: S3Call) -> Answer | None:
+    """Return an object, or only its headers for a HEAD."""
+    for name in OF_WRITES:
+        if name in call.fields:
+            value = quote_tags(call.fields[name].decode("latin-1"))
+            call.request.head.fields[name] = (value or "").encode("latin-1")
+
+    async def look() -> Answer | None:
+        found, version = await find_allowed(store, call)
+        return await _serve(store, call, found, version)
+
+    return await serve_despite_replacement(look)
+
+
+async def _serve(
+    store: S3Store, call: S3Call, found: ReadResult, version: Version
+) -> Answer | None:
+    customer_key, part = open_object(store, call, version), None
+    wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
+    checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
+    stored = meta_headers(version, META)
+    stored += encryption_headers(call, version)
+    stored += version_headers(found.version_id) + note_headers(version)
+    if not call.version_id:
+        stored += expiration_headers(found.bucket.properties, call.key, version)
+    if "partNumber" in call.query:
+        part, its_checksum = await _find_part(store, call, found, version)
+        if its_checksum and checksums:
+            checksums[0] = checksums[0][0], its_checksum.encode()
+        if PARTS_META in version.meta:
+            count = parts_count(version.meta[PARTS_META])
+            stored.append((b"X-Amz-Mp-Parts-Count", b"%d" % count))
+    stored += checksums
+    kind = version.content_type or DEFAULT_TYPE
+    if not _OVERRIDING.isdisjoint(call.query):
+        stored, kind = _override(call, stored, kind)
+    shown = Presentation(
+        etag=etag_of(version.etag),
+        stored=stored,
+        part=part,
+        head_has_ranges=True,
+        customer_key=customer_key,
+        # A bucket with a host name of its own can only harm itself.
+        is_sandboxed=not call.host_bucket,
+    )
+    return await serve_version(call.request, store.coordinator, found, version, kind, [], shown)
+
+
+def open_object(store: S3Store, call: S3Call, version: Version) -> bytes | None:
+    """Return the customer key that the client sent for an object, None if it needs none.
+
+    Raise an error if the object cannot be decrypted with it.
+    """
+    refuse_on_reads(call)
+    customer_key = read_customer_key(call)
+    if KEY_META in version.meta:
+        store.coordinator.encryption.content_key(version, customer_key)
+    else:
+        require_no_customer_key(customer_key)
+    return customer_key
+
+
+async def _find_part(
+    store: S3Store, call: S3Call, found: ReadResult, version: Version
+) -> tuple[tuple[int, int], str]:
+    """Return the first byte of the part that the client asks for, the byte behind its last one, and
+    its checksum.
+
+    An object that was stored as a whole has one part.
+    """
+    if b"range" in call.fields:
+        raise S3Error(400, "InvalidRequest", "Send either a Range or a partNumber, not both.")
+    wanted = call.number("partNumber", 0, 10**6)
+    if wanted < 1:
+        raise S3Error(400, "InvalidArgument", "partNumber must be 1 or more.")
+    parts = await store.coordinator.parts(found, version) or [Part(1, version.size)]
+    start = 0
+    for part in parts:
+        if part.number == wanted:
+            return (start, start + part.size), base64.b64encode(part.checksum).decode()
+        start += part.size
+    raise S3Error(416, "InvalidPartNumber", f"The object has no part {wanted}.")
+
+
+def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
+    """Return the headers and the content type that the query asks for instead of the stored ones.
+
+    Otherwise anybody could make a link that lets a public object look like something else.
+    """
+    if call.request.access.is_limited and not call.request.access.key_id:
+        raise S3Error(
+            400, "InvalidRequest", "Only a signed request can choose headers of the response."
+        )
+    headers = dict(stored)
+    for parameter, name in _OVERRIDES.items():
+        if parameter in call.query:
+            headers[name] = header_value(call.query[parameter])
+    return list(headers.items()), call.query.get(_CONTENT_TYPE) or kind
+
+
+def checksum_headers(version: Version) -> Headers:
+    """Return the headers for the checksums of an object."""
+    headers = [
+        (f"X-Amz-Checksum-{name.upper()}".encode(), value.encode())
+        for name, value in checksums_of(version).items()
+    ]
+    if headers:
+        headers.append((b"X-Amz-Checksum-Type", checksum_type(headers[0][1].decode()).encode()))
+    return headers

@@ -1,0 +1,204 @@
+"""Uploads by HTML forms, from browsers that have no access key.
+
+The form has a policy that an access key has signed. It says what the form may upload. The fields
+stand for the headers of a PUT, so a form can do what a PUT can. The source is "POST Object" in the
+AWS documentation.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from urllib.parse import quote, urlencode, urlsplit
+
+from dynamo.features.access.rules.post_policy import FormPolicy, decode_policy
+from dynamo.features.access.rules.signature_v2 import sign_old
+from dynamo.features.access.rules.signature_v4 import read_scope, sign, signing_key
+from dynamo.features.s3 import objects
+from dynamo.features.s3.call import S3Call, check_object_key
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.xml import child_text, element, parse
+from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.requests import ByteSource
+from dynamo.kernel.model.names import decode_text
+from dynamo.rest.multipart_form import Form, FormPart, multipart_boundary, read_field
+from dynamo.rest.reading.conditions import OF_WRITES
+
+PARTS_MAX = 100
+"""Fields that a form may have."""
+
+FILENAMES_MAX = 10
+"""Places in a field where the name of the file is put in. It may be long, and with thousands of
+places a small form would fill the memory."""
+
+_HEADERS = re.compile(
+    r"cache-control|content-(?:disposition|encoding|language|type)|expires"
+    r"|x-amz-(?!algorithm|content-sha256|credential|date|security-token|signature).+"
+)
+"""Matches the fields that have the meaning of a header."""
+
+_SIGNED = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-signature")
+
+
+async def upload(store: S3Store, call: S3Call) -> Answer:
+    """Store the file of a form."""
+    request = call.request
+    boundary = multipart_boundary(request)
+    if boundary is None:
+        raise S3Error(
+            412, "PreconditionFailed", "A POST to a bucket must have the type multipart/form-data."
+        )
+    fields, file = await _read_fields(Form(request.body, boundary, PARTS_MAX, frozenset()))
+    policy = _authenticate(call, fields)
+    body: ByteSource = file
+    if policy is not None:
+        policy.check({**fields, "bucket": call.bucket}, store.wall_clock())
+        body = _Bounded(file, *policy.size_range())
+    kept = {name: request.head.fields[name] for name in OF_WRITES if name in request.head.fields}
+    request.head.fields = {
+        **_headers(fields),
+        **kept,
+        b"host": request.head.fields.get(b"host", b""),
+        b"transfer-encoding": b"chunked",  # The length of the file is not known yet.
+    }
+    form = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
+    form.known_bucket = await store.coordinator.find_bucket(form.bucket)
+    await request.access.look_at_file(form.bucket, form.key)
+    return _answer(form, fields, await objects.put(store, form))
+
+
+async def _read_fields(form: Form) -> tuple[dict[str, str], FormPart]:
+    """Return the fields before the file, by names in small letters, and the file."""
+    fields: dict[str, str] = {}
+    async for part in form.parts():
+        name = part.name.lower()
+        if name == "file":
+            if not fields.get("key"):
+                raise _missing("key")
+            # Some browsers send the path of the file. Only its last part is the name.
+            filename = re.split(r"[/\\]", part.filename or "")[-1]
+            return {k: v.replace("${filename}", filename) for k, v in fields.items()}, part
+        if name in fields:
+            raise S3Error(400, "InvalidArgument", f"The form has the field {name!r} twice.")
+        fields[name] = decode_text(await read_field(part))
+        if fields[name].count("${filename}") > FILENAMES_MAX:
+            raise S3Error(
+                400,
+                "InvalidArgument",
+                f"A field can have ${{filename}} at most {FILENAMES_MAX} times.",
+            )
+    raise S3Error(400, "InvalidArgument", "POST requires exactly one file upload per request.")
+
+
+def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
+    """Give the call the rights of the access key that has signed the form.
+
+    Return the form's policy, or None if it has no policy. Raise `AccessDenied` if the signature is
+    wrong.
+    """
+    text = fields.get("policy")
+    if text is None:
+        if any(name in fields for name in _SIGNED):
+            raise _missing("policy")
+        return None
+    data = text.encode()
+    if "x-amz-signature" in fields or "x-amz-credential" in fields:
+        key_id, scope = read_scope(_field(fields, "x-amz-credential").encode())
+        given = _field(fields, "x-amz-signature").encode()
+        call.request.access = call.request.access.signed_by(
+            key_id, lambda secret: sign(signing_key(secret, scope), data), given
+        )
+    else:
+        key_id, given = _field(fields, "awsaccesskeyid"), _field(fields, "signature").encode()
+        call.request.access = call.request.access.signed_by(
+            key_id, lambda secret: sign_old(secret, data), given
+        )
+    return decode_policy(text)
+
+
+def _field(fields: Mapping[str, str], name: str) -> str:
+    if not fields.get(name):
+        raise _missing(name)
+    return fields[name]
+
+
+def _headers(fields: Mapping[str, str]) -> dict[bytes, bytes]:
+    """Return the headers of a PUT that would do the same as the form."""
+    found = {k.encode(): v.encode() for k, v in fields.items() if _HEADERS.fullmatch(k)}
+    if "acl" in fields:
+        found[b"x-amz-acl"] = fields["acl"].encode()
+    if "tagging" in fields:
+        sets = parse(fields["tagging"].encode(), "Tagging").findall("TagSet/Tag")
+        tags = [(child_text(tag, "Key") or "", child_text(tag, "Value") or "") for tag in sets]
+        found[b"x-amz-tagging"] = urlencode(tags).encode()
+    return found
+
+
+def _answer(call: S3Call, fields: Mapping[str, str], stored: Answer) -> Answer:
+    """Return the response that the form asks for. `stored` is the response to a PUT."""
+    etag = dict(stored.headers)[b"ETag"].decode()
+    scheme, host = "https" if call.request.isSecure() else "http", call.header("host") or ""
+    path = call.request.path.decode("latin-1").rstrip("/")
+    location = f"{scheme}://{host}{path}/{quote(call.key)}"
+    target = fields.get("success_action_redirect") or fields.get("redirect") or ""
+    if _is_url(target):
+        more = urlencode({"bucket": call.bucket, "key": call.key, "etag": etag})
+        target += ("&" if "?" in target else "?") + more
+        return Answer(303, [(b"Location", target.encode()), *stored.headers])
+    headers = [(b"Location", location.encode()), *stored.headers]
+    status = fields.get("success_action_status")
+    if status != "201":
+        return Answer(200 if status == "200" else 204, headers)
+    elements = (
+        element("Location", location),
+        element("Bucket", call.bucket),
+        element("Key", call.key),
+        element("ETag", etag),
+    )
+    body = DECLARATION + element("PostResponse", None, *elements).encode()
+    return Answer(201, [XML, *headers], body)
+
+
+def _is_url(text: str) -> bool:
+    try:
+        parts = urlsplit(text)
+    except ValueError:
+        return False
+    is_plain = text.isascii() and text.isprintable() and " " not in text
+    return is_plain and parts.scheme in ("http", "https") and bool(parts.netloc)
+
+
+def _missing(name: str) -> S3Error:
+    return S3Error(
+        400,
+        "InvalidArgument",
+        f"Bucket POST must contain a field named '{name}'. If it is specified, please check the "
+        "order of the fields.",
+    )
+
+
+class _Bounded:
+    """A file whose size must lie within the range that the policy allows, as a `ByteSource`."""
+
+    length = None
+
+    def __init__(self, source: ByteSource, least: int, most: int | None) -> None:
+        self._source, self._least, self._most = source, least, most
+        self._size = 0
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes, fewer at the end. Raise `S3Error` for a wrong size."""
+        data = await self._source.read(size)
+        self._size += len(data)
+        if self._most is not None and self._size > self._most:
+            raise S3Error(
+                400, "EntityTooLarge", f"The policy allows a file of at most {self._most} bytes."
+            )
+        if len(data) < size and self._size < self._least:
+            raise S3Error(
+                400,
+                "EntityTooSmall",
+                f"The policy asks for a file of at least {self._least} bytes.",
+            )
+        return data

@@ -1,0 +1,106 @@
+"""Settings of buckets for features that this store does not have, such as logging.
+
+Programs read them to show or to copy a bucket. The answer is that nothing is set, which is true. A
+request that switches such a feature on gets status 501.
+"""
+
+from __future__ import annotations
+
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import element, parse, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.http.request_head import RequestHead
+
+_BYTES_MAX = 64 * 1024
+_S3_CONTROL = b"/v20180820/"
+"""Beginning of all paths of S3 Control."""
+
+_EMPTY = {
+    "accelerate": ("AccelerateConfiguration", ""),
+    "logging": ("BucketLoggingStatus", ""),
+    "requestPayment": ("RequestPaymentConfiguration", element("Payer", "BucketOwner")),
+}
+"""The root element and the content of each setting that always exists."""
+
+_LISTS = {
+    "analytics": "ListBucketAnalyticsConfigurationResult",
+    "intelligent-tiering": "ListBucketIntelligentTieringConfigurationsOutput",
+    "inventory": "ListInventoryConfigurationsResult",
+    "metrics": "ListMetricsConfigurationsResult",
+}
+"""The root element of each list of settings. A setting in such a list has an id."""
+
+_MISSING = {"website": "NoSuchWebsiteConfiguration"}
+"""The error for each setting that does not exist."""
+
+READABLE = frozenset((*_EMPTY, *_LISTS, *_MISSING))
+"""The sub-resources that `get` answers."""
+
+REMOVABLE = frozenset(_MISSING)
+"""The sub-resources that `delete` answers."""
+
+REPLACEABLE = frozenset(("logging", "requestPayment"))
+"""The sub-resources that `put` answers."""
+
+
+def is_for_s3_control(head: RequestHead) -> bool:
+    """Return True if a request is for S3 Control, another API of AWS with the same signatures."""
+    return b"x-amz-account-id" in head.fields and head.path.startswith(_S3_CONTROL)
+
+
+def refuse_s3_control() -> Answer:
+    """Return the answer to each request for S3 Control.
+
+    Terraform asks it for the tags of a bucket. Only after this error it asks the S3 API instead.
+    """
+    error = element(
+        "Error",
+        None,
+        element("Code", "MethodNotAllowed"),
+        element("Message", "S3 Control is not supported. Use the S3 API."),
+    )
+    body = DECLARATION + element("ErrorResponse", None, error).encode()
+    return Answer(405, [XML, (b"Allow", b"")], body)
+
+
+async def get(store: S3Store, call: S3Call) -> Answer:
+    """Tell that a feature is off."""
+    await _require_bucket(store, call)
+    name = _setting(call)
+    if name in _EMPTY:
+        root, content = _EMPTY[name]
+        return xml_answer(root, (content,))
+    if name in _LISTS and "id" not in call.query:
+        return xml_answer(_LISTS[name], (element("IsTruncated", False),))
+    code = _MISSING.get(name, "NoSuchConfiguration")
+    raise S3Error(404, code, f"The bucket has no configuration of this kind: {name}.")
+
+
+async def put(store: S3Store, call: S3Call) -> Answer:
+    """Accept a setting that keeps a feature off, and refuse any other."""
+    await _require_bucket(store, call)
+    name = _setting(call)
+    root, content = _EMPTY[name]
+    asked = parse(await read_document(store, call, _BYTES_MAX), root)
+    if "".join(element(each.tag, each.text) for each in asked) != content:
+        raise S3Error(501, "NotImplemented", f"?{name} is not supported. It can only stay off.")
+    return Answer(200, [])
+
+
+async def delete(store: S3Store, call: S3Call) -> Answer:
+    """Do nothing, because no bucket has the setting that the client wants to delete."""
+    await _require_bucket(store, call)
+    return Answer(204, [])
+
+
+async def _require_bucket(store: S3Store, call: S3Call) -> None:
+    call.request.access.require("configure", call.bucket)
+    await store.coordinator.find_bucket(call.bucket)
+
+
+def _setting(call: S3Call) -> str:
+    """Return the sub-resource of a call."""
+    return next(name for name in READABLE if name in call.query)

@@ -1,0 +1,172 @@
+"""The store as the S3 operations use it: objects and their metadata in the form that S3 has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Mapping
+from typing import Any
+
+import attrs
+
+from dynamo.errors import NoSuchFile
+from dynamo.features.access.rules.entries import StoredKey
+from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.versioning.rules.file_versions import NULL, is_delete_marker
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.parts import etag_of as etag_of
+from dynamo.kernel.model.record import Version
+from dynamo.rest.object_response import http_date
+from dynamo.rest.reading.conditions import OF_READS
+from dynamo.rest.reading.metadata import CONTENT_ENCODING, read_meta
+from dynamo.runtime.worker_threads import Run, run_here
+
+READS = RequestOptions(quorum="strict")
+WRITES = RequestOptions(quorum="strict")
+"""S3 clients take it for granted that they read what was written. So reads and writes share a
+node."""
+
+META = b"x-amz-meta-"
+META_BYTES_MAX = 2048
+"""Size of the names and values of a client's metadata. AWS has the same limit."""
+
+
+@attrs.frozen
+class S3Store:
+    """The coordinator of a node, with what else the S3 operations need."""
+
+    coordinator: Coordinator
+    new_id: Callable[[], str]
+    """Returns an id that nothing else has."""
+
+    users: Mapping[str, StoredKey]
+    """The access keys of the cluster, by id."""
+
+    wall_clock: Callable[[], float]
+    """Returns the present time in seconds since the epoch."""
+
+    region: str = "us-east-1"
+    aside: Run = run_here
+    """Runs computations over large bodies in another thread."""
+
+    deliveries: DeliveryService | None = None
+    """None only in tests that use no webhook."""
+
+    async def find(self, bucket: str, key: str, version_id: str = "") -> tuple[ReadResult, Version]:
+        """Return the newest version of an object, or that with the id `version_id`.
+
+        Raise `NoSuchFile` or `S3Error` if there is none, or if it is a delete marker.
+        """
+        found = await self.coordinator.get(bucket, key, options=READS, version_id=version_id)
+        for version in found.record.versions:
+            if is_delete_marker(version):
+                raise _deleted(found, version, is_named=bool(version_id))
+        live = found.record.siblings()
+        if not live:
+            if version_id:
+                raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
+            raise NoSuchFile(bucket, key)
+        return found, live[0]
+
+
+def _deleted(found: ReadResult, marker: Version, *, is_named: bool) -> S3Error:
+    """Return the error for an object whose version is a delete marker."""
+    headers = [(b"X-Amz-Delete-Marker", b"true"), *version_headers(found.version_id)]
+    if not is_named:
+        return S3Error(404, "NoSuchKey", f"The object {found.key!r} was deleted.", headers)
+    modified = http_date(wall_ms_of(marker.stamp) // 1000)
+    headers += [(b"Allow", b"DELETE"), (b"Last-Modified", modified.encode())]
+    return S3Error(405, "MethodNotAllowed", "A delete marker can only be deleted.", headers)
+
+
+def version_headers(version_id: str) -> list[tuple[bytes, bytes]]:
+    """Return the header with the id of a version. There is none if versioning was never enabled."""
+    return [(b"X-Amz-Version-Id", version_id.encode())] if version_id else []
+
+
+def new_version_headers(version_id: str) -> list[tuple[bytes, bytes]]:
+    """Return the header with the id of a version that was just written.
+
+    There is none while versioning is suspended, as on AWS.
+    """
+    return [] if version_id == NULL else version_headers(version_id)
+
+
+def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
+    """Return the headers that are stored with an object, in the form of `Version.meta`."""
+    meta, size = read_meta(fields, META, _text)
+    if size > META_BYTES_MAX:
+        raise S3Error(400, "MetadataTooLarge", f"Metadata has at most {META_BYTES_MAX} bytes.")
+    if CONTENT_ENCODING in meta:
+        kinds = meta[CONTENT_ENCODING].split(",")
+        kept = ",".join(kind for kind in kinds if kind.strip().lower() != "aws-chunked").strip()
+        if kept:
+            meta[CONTENT_ENCODING] = kept
+        else:
+            del meta[CONTENT_ENCODING]
+    return meta
+
+
+def checksums_of(version: Version) -> dict[str, str]:
+    """Return the checksums that were stored with an object, by algorithm, in base64."""
+    return {
+        name.removeprefix(CHECKSUM_MARK): value
+        for name, value in version.meta.items()
+        if name.startswith(CHECKSUM_MARK)
+    }
+
+
+def _text(value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return value.decode("latin-1")
+
+
+def unsupported(
+    fields: Mapping[bytes, Any], *, makes_object: bool = False, heeded: Container[bytes] = ()
+) -> str | None:
+    """Return a header that asks for something that this store does not do, or None.
+
+    `makes_object` is True for a request that stores a new object, or that begins an upload of one.
+    `heeded` are the conditions that the operation supports.
+    """
+    for name, value in fields.items():
+        if makes_object and name.startswith(_OF_NEW_OBJECTS):
+            continue
+        is_refused = name in _REFUSED or name.startswith(_REFUSED_PREFIXES)
+        if is_refused and name not in heeded and (name, value) not in _HARMLESS:
+            return name.decode("latin-1")
+    return None
+
+
+_REFUSED = frozenset(
+    (
+        *OF_READS,
+        b"x-amz-storage-class",
+        b"x-amz-website-redirect-location",
+        b"x-amz-acl",
+        b"x-amz-mfa",
+        b"x-amz-write-offset-bytes",
+        b"x-amz-meta-snowball-auto-extract",  # Store the files in this archive, not the archive.
+        b"x-minio-force-delete",  # Delete all versions, and all files in a folder.
+    )
+)
+_OF_NEW_OBJECTS = (b"x-amz-acl", b"x-amz-grant-")
+"""Beginnings of headers that only have an effect on a new object."""
+
+_REFUSED_PREFIXES = (
+    b"x-amz-grant-",
+    b"x-amz-if-match-",
+    b"x-amz-object-lock-event-hold",
+    b"x-amz-rename-source",
+)
+_HARMLESS = frozenset(
+    (
+        (b"x-amz-storage-class", b"STANDARD"),
+        (b"x-amz-acl", b"private"),
+        (b"x-amz-object-lock-event-hold", b"OFF"),
+    )
+)

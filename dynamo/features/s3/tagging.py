@@ -1,0 +1,133 @@
+"""Tags of objects and buckets (`?tagging`), and the headers about them."""
+
+from __future__ import annotations
+
+from urllib.parse import parse_qsl
+from xml.etree import ElementTree
+
+from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.rights.stored import change_stored, find_allowed
+from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
+from dynamo.features.s3.store import S3Store, version_headers
+from dynamo.features.s3.tag_rules import (
+    BUCKET_TAGS_MAX,
+    OBJECT_TAGS_MAX,
+    TAGS,
+    InvalidTags,
+    decode_tags,
+    encode_tags,
+    tags_of,
+)
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.record import Version
+
+HEADER = "x-amz-tagging"
+_BYTES_MAX = 64 * 1024
+
+
+async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
+    """Return the tags of an object, sorted by their keys."""
+    found, version = await find_allowed(store, call)
+    answer = _tags_answer(dict(sorted(tags_of(version).items())))
+    answer.headers.extend(version_headers(found.version_id))
+    return answer
+
+
+async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
+    """Replace the tags of an object."""
+    tags = await _read_body(store, call, OBJECT_TAGS_MAX)
+    show_to_policy(call.request, {HEADER.encode(): tags.encode()})
+    return await _change(store, call, tags, 200)
+
+
+async def delete_object_tags(store: S3Store, call: S3Call) -> Answer:
+    """Delete the tags of an object."""
+    return await _change(store, call, "", 204)
+
+
+async def _change(store: S3Store, call: S3Call, text: str, status: int) -> Answer:
+    found, _ = await find_allowed(store, call)
+    version_id = await change_stored(store, call, found, lambda _: {TAGS: text})
+    return Answer(status, version_headers(version_id))
+
+
+async def get_bucket_tags(store: S3Store, call: S3Call) -> Answer:
+    """Return the tags of a bucket."""
+    tags = await read_configuration(store, call, TAGS)
+    if not tags:
+        raise S3Error(404, "NoSuchTagSet", "The TagSet does not exist")
+    return _tags_answer(decode_tags(tags))
+
+
+async def put_bucket_tags(store: S3Store, call: S3Call) -> Answer:
+    """Replace the tags of a bucket."""
+    tags = await _read_body(store, call, BUCKET_TAGS_MAX)
+    await change_configuration(store, call, {TAGS: tags})
+    return Answer(204, [])
+
+
+async def delete_bucket_tags(store: S3Store, call: S3Call) -> Answer:
+    """Delete the tags of a bucket."""
+    await change_configuration(store, call, {TAGS: ""})
+    return Answer(204, [])
+
+
+def tags_of_header(call: S3Call) -> str:
+    """Return the tags that the headers of an upload have, in the form that is stored."""
+    text = call.header(HEADER)
+    if not text:
+        return ""
+    pairs = parse_qsl(text, keep_blank_values=True, errors="surrogateescape")
+    if not pairs or len(dict(pairs)) < len(pairs):
+        raise S3Error(
+            400,
+            "InvalidArgument",
+            "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query "
+            "parameters without tag name duplicates.",
+        )
+    return _encode(pairs, OBJECT_TAGS_MAX)
+
+
+def tagging_headers(version: Version) -> list[tuple[bytes, bytes]]:
+    """Return the header with the number of an object's tags."""
+    tags = tags_of(version)
+    return [(b"X-Amz-Tagging-Count", b"%d" % len(tags))] if tags else []
+
+
+async def _read_body(store: S3Store, call: S3Call, most: int) -> str:
+    """Return the tags that the body of a request lists, in the form that is stored."""
+    root = parse(await read_document(store, call, _BYTES_MAX), "Tagging")
+    tag_set = root.find("TagSet")
+    if tag_set is None:
+        raise S3Error(400, "MalformedXML", "The body must have a TagSet.")
+    return read_tags(tag_set, most)
+
+
+def read_tags(tag_set: ElementTree.Element, most: int) -> str:
+    """Return the tags in an XML element, in the form that is stored."""
+    pairs = []
+    for tag in tag_set:
+        name, value = child_text(tag, "Key"), child_text(tag, "Value")
+        if tag.tag != "Tag" or name is None or value is None:
+            raise S3Error(400, "MalformedXML", "Each Tag needs a Key and a Value.")
+        pairs.append((name, value))
+    return _encode(pairs, most)
+
+
+def _encode(pairs: list[tuple[str, str]], most: int) -> str:
+    try:
+        return encode_tags(pairs, most)
+    except InvalidTags as error:
+        raise S3Error(400, "InvalidTag", str(error)) from None
+
+
+def _tags_answer(tags: dict[str, str]) -> Answer:
+    elements = [
+        element("Tag", None, element("Key", name), element("Value", value))
+        for name, value in tags.items()
+    ]
+    return xml_answer("Tagging", [element("TagSet", None, *elements)])

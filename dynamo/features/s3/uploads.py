@@ -1,0 +1,209 @@
+"""Reads the body of an S3 upload from a request, in any of the forms in which clients send it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Container, Mapping
+from functools import partial
+
+from msgspec.structs import replace
+
+from dynamo.features.access.rules.signature_v4 import FrameSigner
+from dynamo.features.conditions.rules.conditions import Condition
+from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.s3.bodies import FramedBody, ObjectBody, SentDigests, wrong_digest
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import WRITES, S3Store, etag_of, stored_meta, unsupported
+from dynamo.features.webhooks.rules.webhooks import MADE_BY
+from dynamo.http.request_body import read_all
+from dynamo.kernel.coordinator.requests import ByteSource, Upload, WriteResult
+from dynamo.rest.parameters import read_attempt
+from dynamo.rest.reading.conditions import OF_WRITES, admit_condition, quote_tags
+from dynamo.rest.reading.digests import Claim, decode_digest
+
+DEFAULT_TYPE = "binary/octet-stream"
+
+_FRAMED = re.compile(rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAYLOAD(-TRAILER)?)")
+_SHA256 = re.compile(rb"[0-9a-f]{64}")
+_LENGTH = re.compile("[0-9]{1,18}")
+_MD5_BYTES = 16
+_STORAGE_CLASSES = frozenset(
+    (
+        "STANDARD",
+        "REDUCED_REDUNDANCY",
+        "STANDARD_IA",
+        "ONEZONE_IA",
+        "INTELLIGENT_TIERING",
+        "GLACIER",
+        "GLACIER_IR",
+        "DEEP_ARCHIVE",
+        "EXPRESS_ONEZONE",
+        "OUTPOSTS",
+        "SNOW",
+    )
+)
+"""The storage classes of AWS. This store has only the first one."""
+
+
+def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str = "") -> Upload:
+    """Return the upload of a PUT.
+
+    `key` is the key to encrypt it with, as in `Upload`. `algorithm` is that of a part's checksum,
+    which is computed in any case. Without it, the client chooses. Raise `S3Error` for a header that
+    asks for something that is not supported.
+    """
+    refuse_unsupported(call, makes_object=not algorithm, heeded=() if algorithm else OF_WRITES)
+    content, sent = _content(call, needs_length=True), _sent_digests(call)
+    if not (algorithm or sent.checksums or sent.announced):
+        algorithm = DEFAULT
+    body = ObjectBody(content, sent, algorithm, store.aside)
+    return Upload(
+        body=body,
+        content_type=call.header("content-type") or DEFAULT_TYPE,
+        meta=stored_meta(call.fields),
+        key=key,
+        describe=partial(body.describe, key),
+    )
+
+
+def store_object(
+    store: S3Store, call: S3Call, upload: Upload, notes: Mapping[str, str]
+) -> Awaitable[WriteResult]:
+    """Store an upload with these notes as the object that a call names."""
+    is_plain_put = call.method == "PUT" and b"x-amz-copy-source" not in call.fields
+    if not is_plain_put and call.known_bucket.properties.document(NOTIFICATION):
+        # The feed sees only what is stored, and a webhook may ask for one kind of event.
+        made_by = "Copy" if call.method == "PUT" else "Post"
+        upload = replace(upload, meta={**upload.meta, MADE_BY: made_by})
+    return store.coordinator.put(
+        call.bucket,
+        call.key,
+        replace(upload, notes=notes) if notes else upload,
+        options=WRITES,
+        condition=read_condition(call),
+        attempt=read_attempt(call.request),
+        left=call.request.has_client_left,
+    )
+
+
+def read_condition(call: S3Call) -> Condition | None:
+    """Return the condition on the object that a call writes, or None if it has none."""
+    if OF_WRITES.isdisjoint(call.fields):
+        return call.request.access.guard_of(call.bucket, call.key)
+    tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
+    return admit_condition(call.request, call.bucket, call.key, *tags, etag_of)
+
+
+async def read_document(
+    store: S3Store,
+    call: S3Call,
+    limit: int,
+    *,
+    needs_digest: bool = False,
+    has_checksum: bool = True,
+) -> bytes:
+    """Return the whole body of a request, if it fits the digests that the client sent.
+
+    `has_checksum` is False if a checksum in the headers is about something else than this body.
+    Raise `TooLarge` if it has more than `limit` bytes, and `S3Error` if it needs a digest and has
+    none.
+    """
+    sent = _sent_digests(call) if has_checksum else SentDigests(_claims(call))
+    if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
+        raise S3Error(
+            400, "InvalidRequest", "Send the Content-MD5 or an x-amz-checksum header of the body."
+        )
+    return await read_all(ObjectBody(_content(call), sent, None, store.aside), limit)
+
+
+def refuse_unsupported(
+    call: S3Call, *, makes_object: bool = False, heeded: Container[bytes] = ()
+) -> None:
+    """Raise `S3Error` if a header asks for something that is not supported."""
+    storage_class = call.header("x-amz-storage-class")
+    if storage_class is not None and storage_class not in _STORAGE_CLASSES:
+        raise S3Error(400, "InvalidStorageClass", "There is no such storage class.")
+    header = unsupported(call.fields, makes_object=makes_object, heeded=heeded)
+    if header is not None:
+        raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")
+
+
+def _sent_digests(call: S3Call) -> SentDigests:
+    checksums, announced = claimed_checksums(call.fields), _announced(call)
+    named = call.header("x-amz-sdk-checksum-algorithm")
+    if named is not None and read_algorithm(named) not in {*checksums, announced}:
+        raise S3Error(
+            400,
+            "BadDigest" if checksums else "InvalidRequest",
+            f"The request names the checksum algorithm {named}, but has no such checksum.",
+        )
+    return SentDigests(_claims(call), checksums, announced)
+
+
+def _announced(call: S3Call) -> str | None:
+    """Return the algorithm of the checksum that will follow in a trailer, or None."""
+    trailer = call.fields.get(b"x-amz-trailer")
+    if trailer is None:
+        return None
+    name = trailer.decode("latin-1").strip().lower()
+    if not name.startswith(HEADER):
+        raise S3Error(400, "InvalidRequest", "The value of x-amz-trailer is not supported.")
+    return read_algorithm(name.removeprefix(HEADER))
+
+
+def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
+    """Return the content of the body, without the frames that it may have.
+
+    Without a length, a request has no body. If it `needs_length`, `S3Error` is raised then.
+    """
+    fields = call.fields
+    payload = fields.get(b"x-amz-content-sha256", b"")
+    is_framed = b"aws-chunked" in fields.get(b"content-encoding", b"").lower()
+    if payload and b"x-amz-decoded-content-length" not in fields:
+        is_framed = False  # The client only passes on a Content-Encoding that it has got.
+    if payload.startswith(b"STREAMING-"):
+        is_framed = True
+        if _FRAMED.fullmatch(payload) is None:
+            kind = payload.decode("latin-1")
+            raise S3Error(501, "NotImplemented", f"Bodies of the kind {kind} are not supported.")
+    if not is_framed:
+        has_length = b"content-length" in fields or b"transfer-encoding" in fields
+        if needs_length and not has_length:
+            raise S3Error(411, "MissingContentLength", "Send the Content-Length of the body.")
+        return call.body
+    length = call.header("x-amz-decoded-content-length")
+    if length is None or _LENGTH.fullmatch(length) is None:
+        raise S3Error(
+            411, "MissingContentLength", "X-Amz-Decoded-Content-Length is missing, or no number."
+        )
+    signer: FrameSigner | None = None
+    if payload.startswith(b"STREAMING-AWS4-HMAC-SHA256"):
+        signer = call.request.access.frame_signer()
+    return FramedBody(call.body, int(length), signer)
+
+
+def _claims(call: S3Call) -> list[Claim]:
+    """Return the digests in Content-MD5 and in the signature."""
+    claims = []
+    text = call.header("content-md5")
+    if text is not None:
+        md5 = decode_digest(text, _MD5_BYTES)
+        if md5 is None:
+            raise S3Error(400, "InvalidDigest", "Content-MD5 is not an MD5 digest in base64.")
+        claims.append(Claim("md5", md5, _wrong_md5))
+    signed = call.fields.get(b"x-amz-content-sha256", b"")
+    if _SHA256.fullmatch(signed):
+        claims.append(Claim("sha256", bytes.fromhex(signed.decode()), _not_signed))
+    return claims
+
+
+def _wrong_md5(claim: Claim, found: bytes) -> S3Error:
+    return wrong_digest("Content-MD5")
+
+
+def _not_signed(claim: Claim, found: bytes) -> S3Error:
+    return S3Error(
+        400, "XAmzContentSHA256Mismatch", "The SHA-256 of the body is not the one that was signed."
+    )

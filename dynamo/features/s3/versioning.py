@@ -1,0 +1,138 @@
+"""Versioning of buckets (`?versioning`), and the listing of all versions (`?versions`)."""
+
+from __future__ import annotations
+
+from dynamo.features.object_lock.rules import can_lock
+from dynamo.features.s3.call import S3Call, check_version_id
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.listing import (
+    KEYS_MAX,
+    Encoder,
+    checksum_kinds,
+    form_elements,
+    group_elements,
+    name_encoder,
+)
+from dynamo.features.s3.rights.owners import owners_in
+from dynamo.features.s3.settings.configuration import change_configuration
+from dynamo.features.s3.store import READS, S3Store, etag_of
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.versioning.rules.file_versions import VERSIONING, FileVersion, versioning_of
+from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.requests import VersionPage
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.rest.object_response import timestamp
+
+_BYTES_MAX = 64 * 1024
+
+
+async def get_versioning(store: S3Store, call: S3Call) -> Answer:
+    """Tell if a bucket keeps all versions. If it never did, the answer has no status."""
+    call.request.access.require("see", call.bucket)
+    bucket = call.known_bucket
+    status = versioning_of(bucket.properties)
+    return xml_answer("VersioningConfiguration", [element("Status", status)] if status else [])
+
+
+async def put_versioning(store: S3Store, call: S3Call) -> Answer:
+    """Enable versioning, or suspend it. Old versions stay in both cases."""
+    root = parse(await read_document(store, call, _BYTES_MAX), "VersioningConfiguration")
+    if child_text(root, "MfaDelete") == "Enabled":
+        raise S3Error(501, "NotImplemented", "MfaDelete is not supported.")
+    status = child_text(root, "Status")
+    if status is None:
+        raise S3Error(
+            400,
+            "IllegalVersioningConfigurationException",
+            "The Versioning element must be specified",
+        )
+    if status not in ("Enabled", "Suspended"):
+        raise S3Error(400, "MalformedXML", "The Status is Enabled or Suspended.")
+    text = status
+
+    def edit(properties: BucketProperties) -> dict[str, str]:
+        if text == "Suspended" and can_lock(properties):
+            raise S3Error(
+                409,
+                "InvalidBucketState",
+                "An Object Lock configuration is present on this bucket, so the versioning state "
+                "cannot be changed.",
+            )
+        if text == "Enabled" and properties.conflicts != "latest":
+            raise S3Error(
+                409,
+                "InvalidBucketState",
+                "The bucket keeps concurrent versions as siblings, so it cannot keep old ones. Set "
+                f"its rule first: dynamo bucket set {call.bucket} --conflicts latest",
+            )
+        # The document keeps the stamp of the first request, which `latest_null` uses.
+        return {} if properties.document(VERSIONING) == text else {VERSIONING: text}
+
+    await change_configuration(store, call, edit)
+    return Answer(200, [])
+
+
+async def list_versions(store: S3Store, call: S3Call) -> Answer:
+    """List all versions of the objects in a bucket, the newest first for each object."""
+    query = call.query
+    prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
+    call.request.access.require("list", call.bucket, prefix)
+    key, version_id = query.get("key-marker", ""), query.get("version-id-marker", "")
+    if version_id:
+        check_version_id(version_id)
+        if not key:
+            raise S3Error(
+                400,
+                "InvalidArgument",
+                "A version-id marker cannot be specified without a key marker.",
+            )
+    encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    page = VersionPage(versions=(), prefixes=(), next=None)
+    if limit:
+        page = await store.coordinator.list_versions(
+            call.bucket,
+            prefix=prefix,
+            delimiter=delimiter,
+            start_after=(key, version_id),
+            limit=limit,
+            options=READS,
+        )
+    elements = [
+        element("Name", call.bucket),
+        element("Prefix", encode(prefix)),
+        element("KeyMarker", encode(key)),
+        element("VersionIdMarker", version_id),
+        element("MaxKeys", limit),
+        *form_elements(call, encode, page.next is not None),
+    ]
+    if page.next is not None:
+        elements.append(element("NextKeyMarker", encode(page.next[0])))
+        if page.next[1]:
+            elements.append(element("NextVersionIdMarker", page.next[1]))
+    owner_of = owners_in(store, call.known_bucket)
+    elements += [_entry(each, encode, owner_of(each.version.notes)) for each in page.versions]
+    elements += group_elements(page.prefixes, encode)
+    return xml_answer("ListVersionsResult", elements)
+
+
+def _entry(listed: FileVersion, encode: Encoder, owner: str) -> str:
+    """Return the element for a version or a delete marker."""
+    version = listed.version
+    elements = [
+        element("Key", encode(listed.key)),
+        element("VersionId", listed.id),
+        element("IsLatest", listed.is_latest),
+        element("LastModified", timestamp(wall_ms_of(version.stamp))),
+        owner,
+    ]
+    if listed.is_delete_marker:
+        return element("DeleteMarker", None, *elements)
+    elements += [
+        element("ETag", f'"{etag_of(version.etag)}"'),
+        checksum_kinds(version.meta),
+        element("Size", version.size),
+        element("StorageClass", "STANDARD"),
+    ]
+    return element("Version", None, *elements)

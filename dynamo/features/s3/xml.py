@@ -1,0 +1,178 @@
+"""XML of the S3 API. Answers are built as text, which is seven times faster than with a library."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from xml.etree import ElementTree
+from xml.sax.saxutils import escape
+
+from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
+from dynamo.features.access.credentials import WrongSignature
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error, code_of
+from dynamo.http.errors import Answer, NotForS3, error_headers
+from dynamo.http.errors import answer_error as answer_in_json
+from dynamo.rest.conditional_requests import RangeNotSatisfiable
+from dynamo.text.xml_tree import read_tree
+
+NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
+_UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+"""Matches characters that XML 1.0 cannot contain."""
+
+MARKS_MAX = 50_000
+"""Tags and attributes that a request's XML may have. Each costs more time than its bytes. This is
+enough to delete 1000 objects."""
+
+
+class Name(str):
+    """A name in a listing. Clients ask for it next, so another one must not stand in its place."""
+
+    __slots__ = ()
+
+
+def element(name: str, value: object = None, *children: str) -> str:
+    """Return an element with text, or with children. A value of None stands for no text."""
+    if value is None and not children:
+        return f"<{name}/>"
+    return f"<{name}>{'' if value is None else text(value)}{''.join(children)}</{name}>"
+
+
+def text(value: object) -> str:
+    """Return a value as XML text. Characters that XML cannot contain become question marks.
+
+    In a `Name` they become references, as on AWS. Some parsers read these, and the others fail.
+    """
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    # A parser would read a bare carriage return as a line feed.
+    said = escape(str(value), {"\r": "&#13;"})
+    return _UNFIT.sub(_reference if isinstance(value, Name) else "?", said)
+
+
+def _reference(unfit: re.Match[str]) -> str:
+    return f"&#{ord(unfit[0])};"
+
+
+def xml_answer(root: str, children: Iterable[str], status: int = 200) -> Answer:
+    """Return a response with one element of the S3 namespace."""
+    body = f'<{root} xmlns="{NAMESPACE}">{"".join(children)}</{root}>'
+    return Answer(status, [XML], DECLARATION + body.encode())
+
+
+def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
+    """Return the elements that only errors of this kind have.
+
+    `fields` are the headers of the request.
+    """
+    if isinstance(error, NoSuchBucket):
+        details = {"BucketName": error.bucket}
+    elif isinstance(error, NoSuchFile):
+        details = {"Key": error.key}
+    elif isinstance(error, RangeNotSatisfiable):
+        asked = fields.get(b"range", b"").decode("latin-1")
+        details = {"RangeRequested": asked, "ActualObjectSize": str(error.size)}
+    elif isinstance(error, PreconditionFailed):
+        details = {"Condition": "If-Match" if b"if-match" in fields else "If-Unmodified-Since"}
+    elif isinstance(error, WrongSignature):
+        return "".join(element(name, value) for name, value in error.signed.items())
+    else:
+        return ""
+    # XML cannot contain most characters that are not printable.
+    return "".join(element(k, v) for k, v in details.items() if v.isprintable())
+
+
+def describe_error(error: BaseException, path: bytes) -> Answer:
+    """Return the response for a request that did not reach the S3 API, such as a malformed one."""
+    return answer_error(error, path.decode("latin-1"), "")
+
+
+def describe_error_elsewhere(error: BaseException, path: bytes) -> Answer:
+    """Return the response for an error at the port of the other API.
+
+    If an S3 client came there by mistake, it can only show its user an error in XML.
+    """
+    is_for_s3 = isinstance(error, NotForS3)
+    return describe_error(error, path) if is_for_s3 else answer_in_json(error, path)
+
+
+def answer_error(
+    error: BaseException,
+    resource: str,
+    request_id: str,
+    fields: Mapping[bytes, bytes] = {},
+) -> Answer:
+    """Return the response for an error. `fields` are the headers of the request."""
+    status, code = code_of(error)
+    detail = str(error)
+    if status == 500:
+        detail = "This node had an unexpected error. Its log has the details."
+    headers = [XML, *(error.headers if isinstance(error, S3Error) else ())]
+    headers += error_headers(error, status)
+    elements = [
+        element("Code", code),
+        element("Message", detail),
+        _details(error, fields),
+        element("Resource", resource),
+        element("RequestId", request_id),
+    ]
+    return Answer(status, headers, DECLARATION + element("Error", None, *elements).encode())
+
+
+def parse(
+    data: bytes, root: str, error: str = "MalformedXML", marks_max: int = MARKS_MAX
+) -> ElementTree.Element:
+    """Return the root element of a request's XML, without namespaces.
+
+    Raise `S3Error` with the code `error` if it is no XML, has another root or too many elements, or
+    declares a document type.
+    """
+    # An attribute has two quotes. The names of objects may have many other characters `=`.
+    quotes = data.count(b'"') + data.count(b"'")
+    if data.count(b"<") + min(data.count(b"="), quotes // 2) > marks_max:
+        raise S3Error(400, error, "The body has too many elements.")
+    try:
+        found = read_tree(data)
+    except ValueError as why:
+        raise S3Error(400, error, f"The body is not valid XML. It {why}.") from None
+    if found.tag != root:
+        raise S3Error(400, error, f"The body must be a {root} element.")
+    return found
+
+
+def child_text(parent: ElementTree.Element, name: str) -> str | None:
+    """Return the text of a child element, or None if there is no such child."""
+    child = parent.find(name)
+    if child is not None and len(child):
+        raise S3Error(400, "MalformedXML", f"{name} has a text, but no elements of its own.")
+    return None if child is None else child.text or ""
+
+
+def require_only(
+    parent: ElementTree.Element,
+    *single: str,
+    repeated: Collection[str] = (),
+    error: str = "MalformedXML",
+) -> None:
+    """Raise `S3Error` with the code `error` unless an element has only the children that it may.
+
+    Those in `single` may be there once. To skip a mistyped element could delete more than was
+    meant.
+    """
+    if (parent.text or "").strip():
+        raise S3Error(400, error, f"{parent.tag} has elements, but no text of its own.")
+    for name, count in Counter(child.tag for child in parent).items():
+        if name in repeated:
+            continue
+        if name not in single:
+            known = ", ".join((*single, *repeated))
+            raise S3Error(400, error, f"{parent.tag} has no element {name}. It can have: {known}.")
+        if count > 1:
+            raise S3Error(400, error, f"{parent.tag} can have the element {name} only once.")
+
+
+def refuse_others(parent: ElementTree.Element, *known: str) -> None:
+    """Raise `S3Error` if an element has an unknown child, because nothing would obey it."""
+    others = sorted({child.tag for child in parent} - set(known))
+    if others:
+        raise S3Error(501, "NotImplemented", f"{others[0]} in a {parent.tag} is not supported.")

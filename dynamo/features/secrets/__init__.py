@@ -1,0 +1,1 @@
+"""The keys of the cluster under which other features store their secrets."""

@@ -1,0 +1,99 @@
+"""The random keys of the cluster, under which all members encrypt secrets.
+
+A cluster needs only one of them. If two nodes make one at the same moment, both stay, because
+something may be encrypted under either. They are entries of the table of buckets
+(`dynamo.features.access.rules.entries`), so every member has them. `dynamo.features.secrets.rules`
+explains how they are stored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import attrs
+
+from dynamo.errors import BucketExists, NotReady
+from dynamo.features.access.rules.entries import SEALING
+from dynamo.features.secrets.rules import NONCE_BYTES, SEALING_KEY_BYTES, unwrap, wrap
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.log import make_logger
+
+ID_BYTES = 8
+"""Length of the random id in the name of a key's entry."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class SealingKeys:
+    """The sealing keys of the cluster, as one node knows them."""
+
+    buckets: BucketCoordinator
+    cluster_secrets: Sequence[str | None]
+    """The cluster's secrets, the present one first. None stands for no secret."""
+
+    random_bytes: Callable[[int], bytes]
+    """Returns random bytes of the operating system. Those of a simulation could be guessed."""
+
+    _known: dict[bytes, bytes] = attrs.field(factory=dict)
+    """The keys as they are used, by the form in which they are stored."""
+
+    @property
+    def _stored(self) -> dict[str, bytes]:
+        return self.buckets.buckets.access.sealing
+
+    async def make(self) -> bytes:
+        """Return the key to encrypt with. If the cluster has none yet, make it.
+
+        Raises `QuorumNotMet`.
+        """
+        if not self._stored:
+            content = BucketProperties(entry=self._wrap(self.random_bytes(SEALING_KEY_BYTES)))
+            name = f"{SEALING}/{self.random_bytes(ID_BYTES).hex()}"
+            await self.buckets.make(name, content, change=False)
+            # During an upgrade, nodes of the release before look for the key only here.
+            with suppress(BucketExists):
+                await self.buckets.make(SEALING, content, change=False)
+        return self.all()[0]
+
+    def all(self) -> list[bytes]:
+        """Return all keys, the one to encrypt with first.
+
+        Raise `NotReady` if there is none, or if this node cannot decrypt one.
+        """
+        found = [self._unwrap(self._stored[name]) for name in sorted(self._stored)]
+        if not found:
+            raise NotReady("This node does not know the key under which secrets are encrypted yet.")
+        return found
+
+    async def rewrap(self) -> None:
+        """Encrypt the keys under the cluster's present secret, if an older one was used."""
+        is_changed = False
+        for name, stored in sorted(self._stored.items()):
+            found = unwrap(stored, self.cluster_secrets)
+            if found is not None and found[1] != self._present_secret():
+                content = BucketProperties(entry=self._wrap(found[0]))
+                await self.buckets.make(name, content, change=True)
+                is_changed = True
+        if is_changed:
+            log.info("The access keys are encrypted under the cluster's present secret now")
+
+    def _wrap(self, key: bytes) -> bytes:
+        return wrap(key, self._present_secret(), self.random_bytes(NONCE_BYTES))
+
+    def _unwrap(self, stored: bytes) -> bytes:
+        key = self._known.get(stored)
+        if key is None:
+            found = unwrap(stored, self.cluster_secrets)
+            if found is None:
+                raise NotReady(
+                    "This node cannot decrypt access keys and files, because it lacks the "
+                    "cluster's secret. Give cluster.secret the same value as on the other nodes."
+                )
+            key = self._known[stored] = found[0]
+        return key
+
+    def _present_secret(self) -> str | None:
+        return self.cluster_secrets[0] if self.cluster_secrets else None

@@ -1,0 +1,156 @@
+"""Old versions of files, in buckets with versioning.
+
+Both routes need the right that S3 asks for a listing of versions.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import attrs
+import msgspec
+
+from dynamo.errors import BadRequest, NoSuchFile
+from dynamo.features.restore.restoring import PAGE
+from dynamo.features.versioning.rules.file_versions import FileVersion, is_id, versioning_of
+from dynamo.features.versioning.rules.history import written_ms
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.names import check_bucket, check_key, decode_path
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
+
+Versioning = Literal["off", "on", "paused"]
+
+_STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
+_NEXT_PAGE: Named = {"start_after": about(str, "`next` of the last page.")}
+_OF_VERSIONS: Named = {**_NEXT_PAGE, **PAGE_LIMIT}
+_OF_DELETED: Named = {"prefix": about(str, "The folder, such as `photos/`."), **_NEXT_PAGE}
+
+
+class _Version(msgspec.Struct):
+    id: str
+    modified: Moment
+    latest: bool
+    deleted: bool
+    """True for a delete marker, which has no size and no ETag."""
+
+    size: int | None
+    etag: str | None
+
+
+class _VersionPage(msgspec.Struct):
+    """Versions of a file, the newest first."""
+
+    versioning: Versioning
+    versions: list[_Version]
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
+
+
+class _DeletedFile(msgspec.Struct):
+    key: str
+    deleted: Moment
+
+
+class _DeletedPage(msgspec.Struct):
+    """Deleted files and folders that can be restored."""
+
+    versioning: Versioning
+    objects: list[_DeletedFile]
+    prefixes: list[str]
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
+
+
+@attrs.define(eq=False)
+class VersionsApi:
+    """The routes that list versions."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
+    @describe("Versions", query=_OF_VERSIONS, answers={200: _VersionPage}, errors=(NoSuchFile,))
+    async def list_versions(self, request: Request, bucket: str, key: str) -> Answer:
+        """List the versions of a file."""
+        name, path = bucket_name(bucket), check_key(decode_path(key.encode()))
+        given = read_query(request, _OF_VERSIONS)
+        after = given.get("start_after", "")
+        if after and not is_id(after):
+            raise BadRequest("bad_parameter", "start_after must be the id of a version.")
+        found = await self.coordinator.find_bucket(name)
+        limit = min(read_count("limit", given.get("limit", str(PAGE)), 10**9), PAGE)
+        page = await self.coordinator.list_versions(
+            name,
+            prefix=path,
+            delimiter="",
+            start_after=(path if after else "", after),
+            limit=limit + 1,
+            options=STRICT,
+        )
+        own = [each for each in page.versions if each.key == path]
+        if not own and not after:
+            raise NoSuchFile(name, path)
+        content = _VersionPage(
+            versioning=versioning_word(found.properties),
+            versions=[_version_json(each) for each in own[:limit]],
+            next=own[limit - 1].id if len(own) > limit else None,
+        )
+        return json_answer(content)
+
+    @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
+    @describe("Versions", query=_OF_DELETED, answers={200: _DeletedPage})
+    async def list_deleted(self, request: Request, bucket: str) -> Answer:
+        """List the deleted files and folders in one folder."""
+        name, given = bucket_name(bucket), read_query(request, _OF_DELETED)
+        prefix, after = given.get("prefix", ""), given.get("start_after", "")
+        found = await self.coordinator.find_bucket(name)
+        state = versioning_word(found.properties)
+        if state == "off":
+            return json_answer(_DeletedPage(state, [], [], None))
+        asked: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
+        page = await self.coordinator.list_versions(
+            name, start_after=(after, ""), limit=PAGE, **asked
+        )
+        gone = list(page.prefixes)
+        if gone:
+            # Each file or folder that exists has a version, so this page reaches at least as far.
+            live = await self.coordinator.list(name, start_after=after, limit=PAGE, **asked)
+            gone = sorted(set(gone) - set(live.prefixes))
+        last = "" if page.next is None else page.next[0]
+        # If rules have removed all content of a file, only its delete marker is left.
+        kept = {last} | {each.key for each in page.versions if not each.is_delete_marker}
+        objects = [
+            _DeletedFile(each.key, timestamp(written_ms(each)))
+            for each in page.versions
+            if each.is_latest and each.is_delete_marker and each.key in kept
+        ]
+        return json_answer(_DeletedPage(state, objects, gone, last or None))
+
+
+def bucket_name(encoded: str) -> str:
+    """Return the name of the bucket in a path."""
+    return check_bucket(decode_path(encoded.encode()))
+
+
+def versioning_word(properties: BucketProperties) -> Versioning:
+    """Return the state of a bucket's versioning: "off", "on" or "paused"."""
+    return _STATES[versioning_of(properties)]
+
+
+def _version_json(found: FileVersion) -> _Version:
+    has_content = found.version.is_readable and not found.is_delete_marker
+    return _Version(
+        id=found.id,
+        modified=timestamp(written_ms(found)),
+        latest=found.is_latest,
+        deleted=found.is_delete_marker,
+        size=found.version.size if has_content else None,
+        etag=found.version.etag if has_content else None,
+    )

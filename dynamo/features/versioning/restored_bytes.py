@@ -1,0 +1,75 @@
+"""The bytes of restored versions, which count once for the size of their bucket.
+
+A restored version has the content of an older one, its *origin*
+(`dynamo.features.versioning.rules.history`). Of all live versions with one origin, including the
+origin itself, all but one are *repeated*. A row of `meta` for each origin counts them, and one for
+each bucket has the sum of their bytes.
+"""
+
+from __future__ import annotations
+
+import struct
+from contextlib import suppress
+from hashlib import blake2b
+
+from dynamo.errors import Corrupt
+from dynamo.features.versioning.rules.history import RESTORED
+from dynamo.features.versioning.version_counts import FileReader
+from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records import accounting
+
+_OF_BUCKET, _OF_ORIGIN = b"repeated:", b"origin:"
+_NUMBERS = struct.Struct(">qq")
+
+
+def repeated_bytes(view: View, bucket_id: bytes) -> int:
+    """Return the bytes of all repeated versions that this node owns in a bucket."""
+    return _read(view, _OF_BUCKET + bucket_id)[1]
+
+
+def note_change(
+    txn: Transaction, file: FileReader, version_id: str, old: Record, new: Record
+) -> None:
+    """Count the change of an owned record of a file, after it is stored."""
+    before, after = _live(old), _live(new)
+    for version, change in ((before, -1), (after, 1)):
+        if version is None or not version.size:
+            continue
+        origin = version.meta.get(RESTORED)
+        if origin or _read(txn, _OF_BUCKET + file.bucket_id)[0]:
+            _count(txn, file, origin or version_id, version.size, change if origin else 0)
+
+
+def _count(txn: Transaction, file: FileReader, origin: str, size: int, change: int) -> None:
+    """Change the number of the restored versions with an origin, and count its bytes again."""
+    name = blake2b(b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16).digest()
+    row, total_row = _OF_ORIGIN + file.bucket_id + name, _OF_BUCKET + file.bucket_id
+    count, repeated = _read(txn, row)
+    if not count and change <= 0:
+        return
+    first = _live(file.read(origin))
+    has_origin = first is not None and first.size == size
+    now = max(count + change + has_origin - 1, 0) * size
+    all_count, all_repeated = _read(txn, total_row)
+    _write(txn, row, count + change, now)
+    _write(txn, total_row, all_count + change, max(all_repeated + now - repeated, 0))
+
+
+def _live(record: Record) -> Version | None:
+    return next(iter(record.siblings()), None)
+
+
+def _read(view: View, row: bytes) -> tuple[int, int]:
+    """Return the restored versions and the repeated bytes in a row. A corrupt one has none."""
+    with suppress(Corrupt):
+        if (held := accounting.read_fact(view, row)) is not None:
+            return _NUMBERS.unpack(held)
+    return 0, 0
+
+
+def _write(txn: Transaction, row: bytes, count: int, repeated: int) -> None:
+    if count > 0:
+        accounting.write_fact(txn, row, _NUMBERS.pack(count, repeated))
+    else:
+        txn.delete("meta", row)

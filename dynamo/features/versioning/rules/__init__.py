@@ -1,0 +1,1 @@
+"""The rules of buckets with versioning, without I/O."""

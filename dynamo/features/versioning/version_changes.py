@@ -1,0 +1,182 @@
+"""Changes of stored versions that do not write their content again.
+
+Clients may change the notes of a version (`dynamo.kernel.model.record`), and lifecycle rules
+delete versions. A newer version that somebody writes at the same time always stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
+
+from dynamo.errors import ConcurrentVersions, NoSuchFile, NotReady
+from dynamo.features.object_lock.rules import least_stamp
+from dynamo.features.versioning.rules.file_versions import NULL, record_key
+from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody, StoredBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import (
+    SOON_S,
+    Attempt,
+    ReadResult,
+    RequestOptions,
+    Upload,
+    WriteOrder,
+    require_recent_read,
+    stays,
+)
+from dynamo.kernel.model.documents import Document, Documents, join_documents
+from dynamo.kernel.model.record import Record, Version
+
+
+async def change_notes(
+    coordinator: Coordinator,
+    bucket: str,
+    key: str,
+    edit: Callable[[Version], Mapping[str, str]],
+    *,
+    options: RequestOptions,
+    version_id: str = "",
+    attempt: Attempt | None = None,
+    left: Callable[[], bool] = stays,
+) -> str:
+    """Change the notes of a file's newest version, or of that with the id `version_id`.
+
+    `edit` gets the version and returns the new texts by name, "" for a note to delete. It may
+    refuse by an error. Return the version's id.
+
+    Raises `NoSuchFile` if there is no such version, and `ConcurrentVersions` if there are several
+    at the same place. Raises `Replaced` if the client repeats a change, and a newer one was made.
+    """
+    clock, grace = coordinator.writer.clock, coordinator.repairer.grace
+    since, write = grace.enter(), coordinator.bodies.write_id(attempt)
+    try:
+        began = clock.seconds()
+        found, draft = await _read_change(
+            coordinator, (bucket, key, version_id), edit, write, options
+        )
+        kept = await _keep_chunks(coordinator, found, draft, options)
+        try:
+            if clock.seconds() > began + SOON_S / 2:
+                # It took long to ask for so many chunks. The version may have changed meanwhile.
+                began, place = clock.seconds(), (bucket, key, found.version_id)
+                found, draft = await _read_change(coordinator, place, edit, write, options)
+                if draft.chunks != kept.draft.chunks:
+                    raise NotReady("The file was replaced during this change. Try again.")
+            await replace_version(
+                coordinator,
+                found,
+                draft,
+                options=options,
+                attempt=attempt,
+                left=require_recent_read(clock, left, began),
+            )
+        except BaseException:
+            coordinator.bodies.discard(kept)
+            raise
+        terms = coordinator.terms(found.bucket, options, "write")
+        coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), terms)
+    finally:
+        grace.leave(since)
+    return found.version_id
+
+
+async def _read_change(
+    coordinator: Coordinator,
+    place: tuple[str, str, str],
+    edit: Callable[[Version], Mapping[str, str]],
+    write: bytes,
+    options: RequestOptions,
+) -> tuple[ReadResult, Version]:
+    """Read a version, and return it with the write that changes its notes as `edit` says.
+
+    `place` has the bucket, the key and the id of the version, and `write` is the id of the write.
+    """
+    bucket, key, version_id = place
+    found = await coordinator.get(bucket, key, options=options, version_id=version_id)
+    if found.version_id and not version_id:
+        found = await coordinator.get(bucket, key, options=options, version_id=found.version_id)
+    live = found.record.siblings()
+    if not live:
+        raise NoSuchFile(bucket, key)
+    if len(live) > 1:
+        raise ConcurrentVersions(bucket, key, len(live))
+    version, texts, writer = live[0], edit(live[0]), coordinator.writer
+    notes = _new_states(version, texts, writer.hybrid.tick(writer.wall_ms()))
+    return found, version.change(write, notes)
+
+
+async def _keep_chunks(
+    coordinator: Coordinator, found: ReadResult, draft: Version, options: RequestOptions
+) -> ReceivedBody:
+    """Make the replicas keep the chunks that `draft` names until it is stored."""
+    if not draft.chunks:
+        return ReceivedBody(draft)
+    terms = coordinator.terms(found.bucket, options, "write")
+    targets = coordinator.contents.targets(found.bucket, _record_of(found), terms)
+    stored = StoredBody.of(draft, found.replicas)
+    return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
+
+
+def _new_states(version: Version, texts: Mapping[str, str], now: int) -> Documents:
+    """Return new states of a version's notes. Each gets a higher stamp than the one it replaces."""
+    held = {note.name: note.stamp for note in version.notes}
+    return join_documents(
+        Document(name, max(now, held.get(name, 0) + 1, least_stamp(name, text)), text)
+        for name, text in texts.items()
+    )
+
+
+async def remove_version(
+    coordinator: Coordinator,
+    found: ReadResult,
+    version: Version,
+    *,
+    options: RequestOptions,
+    attempt: Attempt | None = None,
+    left: Callable[[], bool] = stays,
+) -> None:
+    """Delete a version for good. `found` names its bucket, its file and its id.
+
+    `version` is as a read has shown it. It stays if somebody has changed one of its locks since,
+    even if the nodes learn of the lock later than of the delete. A newer version in the same place
+    stays too.
+    """
+    draft, writer = None, coordinator.writer
+    if found.bucket.properties.conflicts == "latest":
+        write = coordinator.bodies.write_id(attempt)
+        draft = version.removal(write, writer.hybrid.tick(writer.wall_ms()))
+    seen = Record({version.actor: version.counter})
+    place = replace(found, record=seen)
+    await replace_version(coordinator, place, draft, options=options, attempt=attempt, left=left)
+
+
+async def replace_version(
+    coordinator: Coordinator,
+    found: ReadResult,
+    draft: Version | None,
+    *,
+    options: RequestOptions,
+    attempt: Attempt | None = None,
+    left: Callable[[], bool] = stays,
+) -> None:
+    """Write another state of the record that `found` has shown, or delete what it has shown.
+
+    The replicas have the content of `draft` already.
+    """
+    terms = coordinator.terms(found.bucket, options, "write")
+    order = WriteOrder(
+        bucket_id=found.bucket.bucket_id,
+        key=_record_of(found),
+        draft=draft,
+        context=found.record.context,
+        terms=terms,
+        attempt=attempt,
+        left=left,
+    )
+    await coordinator.writer.write(order)
+
+
+def _record_of(found: ReadResult) -> bytes:
+    """Return the key of the record that a read has shown."""
+    return record_key(found.key, found.version_id or NULL).encode()

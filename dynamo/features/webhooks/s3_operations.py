@@ -1,0 +1,162 @@
+"""The webhooks that get the events of a bucket (`?notification`)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Any
+from urllib.parse import unquote_to_bytes
+from xml.etree import ElementTree
+
+from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import (
+    child_text,
+    element,
+    parse,
+    refuse_others,
+    require_only,
+    xml_answer,
+)
+from dynamo.features.webhooks.rules.webhooks import (
+    EVENTS,
+    EXPIRIES,
+    EventRule,
+    Notification,
+    WebhookStart,
+)
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.names import KEY_BYTES_MAX
+
+RULES_MAX = 100
+ID_CHARS_MAX = 255
+_BYTES_MAX = 256 * 1024
+_ROOT = "NotificationConfiguration"
+_FORMS: dict[str, Any] = {f"{x}Configuration": x for x in ("Queue", "Topic", "CloudFunction")}
+_ARN = re.compile(r"arn:[\w-]{1,32}:(sqs|sns|lambda):[\w-]{0,32}:[\w.-]{1,64}:webhook", re.ASCII)
+_NEVER_SENT = re.compile(
+    r"s3:(Object(Accessed|Restore|Tagging|Acl|Transition|Retention|Annotation)|Replication|Scanner"
+    r"|Lifecycle\w{1,16}|IntelligentTiering|ReducedRedundancyLostObject|MultipartUpload"
+    r"|Bucket(Created|Removed))(:(\*|\w{1,64}))?"
+    r"|s3:ObjectCreated:(PutTagging|DeleteTagging|PutRetention|PutLegalHold)"
+    r"|s3:ObjectRemoved:(NoOP|DeleteAllVersions)"
+)
+"""Events of S3 and MinIO that this store does not send. `mc event add` asks for some by default."""
+
+
+async def get(store: S3Store, call: S3Call) -> Answer:
+    """Return the rules of a bucket."""
+    notification = Notification.decode(await read_configuration(store, call, NOTIFICATION))
+    return xml_answer(_ROOT, map(_write_rule, notification.rules))
+
+
+async def put(store: S3Store, call: S3Call) -> Answer:
+    """Replace the rules of a bucket. A new webhook gets all changes after the answer."""
+    call.request.access.require("configure", call.bucket)
+    root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
+    refuse_others(root, *_FORMS)
+    if len(root) > RULES_MAX:
+        raise _invalid(f"A bucket has at most {RULES_MAX} rules for events.")
+    rules = [_read_rule(each, store.new_id()) for each in root]
+    if len({rule.id for rule in rules}) < len(rules):
+        raise _invalid("Two rules have the same Id. Give each its own.")
+    if call.known_bucket.properties.conflicts != "latest":
+        _refuse_expiries(rules)
+    position = ""
+    if rules:
+        assert store.deliveries is not None
+        used = Notification.decode(call.known_bucket.properties.document(NOTIFICATION)).starts
+        _require_webhooks(rules, {*store.deliveries.kinds["webhook"].at_once, *used})
+        position = (await store.deliveries.feed.read(call.bucket, None)).next
+    start = WebhookStart(store.new_id()[:8], position, int(store.wall_clock() * 1000))
+
+    def edit(properties: BucketProperties) -> dict[str, str]:
+        before = Notification.decode(properties.document(NOTIFICATION))
+        return {NOTIFICATION: before.with_rules(rules, start).encode()}
+
+    await change_configuration(store, call, edit)
+    return Answer(200, [])
+
+
+def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
+    for rule in rules:
+        if rule.target not in known:
+            raise _invalid(
+                f"This node has no webhook named {rule.target!r}. An operator has to put it under "
+                "events.webhooks in the configuration of the nodes, and to restart them."
+            )
+
+
+def _refuse_expiries(rules: list[EventRule]) -> None:
+    """Refuse a rule that only asks for expiries, in a bucket that cannot tell them from deletes."""
+    for rule in rules:
+        if not any(rule.is_for(event) for event in EVENTS if event not in EXPIRIES.values()):
+            raise _invalid(
+                "A bucket with siblings reports files that expire as s3:ObjectRemoved:Delete. "
+                "Use that event."
+            )
+
+
+def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
+    form = _FORMS[entry.tag]
+    require_only(entry, "Id", form, "Filter", repeated=("Event",))
+    arn, rule_id = (child_text(entry, form) or "").strip(), child_text(entry, "Id") or spare_id
+    if not _ARN.fullmatch(arn):
+        raise _invalid("Events go only to webhooks. Name one as arn:dynamo:sqs::NAME:webhook.")
+    if len(rule_id) > ID_CHARS_MAX:
+        raise _invalid(f"The Id of a rule has at most {ID_CHARS_MAX} characters.")
+    events = tuple(dict.fromkeys((each.text or "").strip() for each in entry.findall("Event")))
+    rule = EventRule(id=rule_id, form=form, arn=arn, events=events, **_read_filter(entry))
+    offered = {f"s3:{name}" for each in EVENTS for name in (each, f"{each.partition(':')[0]}:*")}
+    advice = "Use s3:ObjectCreated:* or s3:ObjectRemoved:*, which includes files that expire."
+    for event in events:
+        if event not in offered and not _NEVER_SENT.fullmatch(event):
+            raise _invalid(f"{event[:100]!r} is not an event. {advice}")
+    if offered.isdisjoint(events):
+        raise _invalid(f"A rule names no event that this store sends. {advice}")
+    return rule
+
+
+def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
+    """Return the prefix and the suffix of a rule, as far as it has them."""
+    for each in entry.findall("Filter"):
+        require_only(each, "S3Key")
+    for each in entry.findall("Filter/S3Key"):
+        require_only(each, repeated=("FilterRule",))
+    found: dict[str, str] = {}
+    for each in entry.findall("Filter/S3Key/FilterRule"):
+        require_only(each, "Name", "Value")
+        name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""
+        if name not in ("prefix", "suffix") or name in found:
+            raise _invalid("A filter has at most one prefix and one suffix, and nothing else.")
+        if len(unquote_to_bytes(value)) > KEY_BYTES_MAX:
+            raise _invalid(f"A {name} has at most {KEY_BYTES_MAX} bytes, like a key.")
+        if "*" in value:
+            raise _invalid(
+                f"A {name} takes no wildcard, so this rule would never fire. Leave the * out. If "
+                "the names do have a star, write it URL-encoded, as %2A."
+            )
+        found[name] = value
+    return found
+
+
+def _write_rule(rule: EventRule) -> str:
+    parts = [element("Id", rule.id), element(rule.form, rule.arn)]
+    parts += [element("Event", event) for event in rule.events]
+    filters = [
+        element("FilterRule", None, element("Name", name), element("Value", value))
+        for name, value in (("prefix", rule.prefix), ("suffix", rule.suffix))
+        if value
+    ]
+    if filters:
+        parts.append(element("Filter", None, element("S3Key", None, *filters)))
+    return element(f"{rule.form}Configuration", None, *parts)
+
+
+def _invalid(why: str) -> S3Error:
+    return S3Error(400, "InvalidArgument", why)

@@ -1,0 +1,55 @@
+"""The error handlers that all APIs share. They come after those of the route's own app.
+
+As in any Klein app they are tried in their order, and an error that one raises goes to the next.
+`dynamo.http.errors` has the status of each error, and the formats of the forms and of `/v1`.
+"""
+
+from __future__ import annotations
+
+from typing import NoReturn
+
+from twisted.python.failure import Failure
+from werkzeug import exceptions
+
+from dynamo.http.errors import Answer, MethodNotAllowed, NoSuchRoute, NotForS3, status_of
+from dynamo.http.request import Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.log import make_logger
+
+app = ApiRoutes()
+log = make_logger()
+
+
+@app.handle_errors(exceptions.MethodNotAllowed)
+def wrong_method(request: Request, failure: Failure) -> NoReturn:
+    """Name the methods that the path has."""
+    assert isinstance(failure.value, exceptions.MethodNotAllowed)
+    allowed = tuple(sorted(failure.value.valid_methods or ()))
+    raise MethodNotAllowed(request.method.decode("ascii"), allowed)
+
+
+@app.handle_errors(exceptions.HTTPException)
+def no_such_route(request: Request, failure: Failure) -> NoReturn:
+    """Say that no route matches the path. An S3 client has come to the wrong port."""
+    if request.is_signed_for_s3:
+        raise NotForS3
+    raise NoSuchRoute("Nothing is served under this path.")
+
+
+@app.handle_errors
+def describe(request: Request, failure: Failure) -> Answer:
+    """Answer with the status of the error, in the format of the request's API."""
+    log_if_unexpected(request, failure)
+    answer: Answer = request.site.describe_error(failure.value, request.path)
+    return answer
+
+
+def log_if_unexpected(request: Request, failure: Failure) -> None:
+    """Log an error that is a bug in this program, with its traceback."""
+    assert failure.value is not None
+    if status_of(failure.value) is None:
+        log.failure(
+            "Unexpected error in a request for {path!r}. The client got status 500.",
+            failure=failure,
+            path=request.path,
+        )

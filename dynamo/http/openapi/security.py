@@ -1,0 +1,72 @@
+"""The credentials with which a client may use a route, as OpenAPI says it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dynamo.features.access.route_rights import Need
+from dynamo.features.access.rules.s3_actions import ACTIONS
+
+SCHEMES: dict[str, dict[str, Any]] = {
+    "accessKey": {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "An access key as `ID.SECRET`. Only over TLS, or from the node's machine.",
+    },
+    "accessKeyAsPassword": {
+        "type": "http",
+        "scheme": "basic",
+        "description": "An access key, with its id as the user and its secret as the password. "
+        "Only over TLS, or from the node's machine.",
+    },
+    "signature": {
+        "type": "apiKey",
+        "in": "header",
+        "name": "Authorization",
+        "description": "An AWS signature of version 4, made with an access key for the service s3.",
+        "x-amazon-apigateway-authtype": "awsSigv4",
+    },
+    "adminToken": {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "The admin token. It operates the cluster, and cannot read files.",
+    },
+    "metricsToken": {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "The token that can only read the metrics.",
+    },
+}
+
+_KEY = ("accessKey", "accessKeyAsPassword", "signature")
+_NOBODY = ""
+"""Stands for a client without a credential."""
+
+_ALLOWED: dict[str, tuple[str, ...]] = {
+    "nothing": (),
+    "greeting": (*_KEY, "adminToken", _NOBODY),
+    "identity": (*_KEY, "adminToken", _NOBODY),
+    "admin": ("adminToken",),
+    "metrics": ("adminToken", "metricsToken"),
+    "any key": (*_KEY, "adminToken"),
+    "make bucket": (*_KEY, "adminToken"),
+    "own bucket": (*_KEY, "adminToken"),
+    "see bucket": (*_KEY, "adminToken", _NOBODY),
+}
+
+
+def security_of(need: Need, is_open: bool) -> list[dict[str, list[str]]]:
+    """Return the credentials of which a client needs one. An empty entry stands for none.
+
+    A public bucket, or the policy of a bucket, may let strangers do what others need a right for.
+    A node with `access: open` needs none. They are listed for the clients that are generated there.
+    """
+    if need in _ALLOWED:
+        allowed = _ALLOWED[need]
+    elif need in ACTIONS and ACTIONS[need].need == "configure":
+        allowed = (*_KEY, "adminToken", _NOBODY)
+    else:
+        allowed = (*_KEY, _NOBODY)
+    if is_open and allowed and _NOBODY not in allowed:
+        allowed = (*allowed, _NOBODY)
+    return [{name: []} if name else {} for name in allowed]

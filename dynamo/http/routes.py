@@ -1,0 +1,70 @@
+"""The Klein app of one API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from klein import Klein
+from twisted.python.failure import Failure
+from werkzeug.routing import BaseConverter
+
+Handler = TypeVar("Handler", bound=Callable[..., Any])
+
+
+class Rest(BaseConverter):
+    """The variable `<rest:name>` in a route: the rest of the path, slashes included, or nothing."""
+
+    regex = "(?s:.*)"
+    weight = 300
+    part_isolating = False
+
+
+class ApiRoutes(Klein):
+    """A Klein app whose routes may use `<rest:name>`, and whose handlers may return an `Answer`.
+
+    Klein shows its error handlers only to its own resource, so this class keeps a list of them for
+    `dynamo.http.router`.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.url_map.converters["rest"] = Rest
+        self.error_handlers: list[tuple[tuple[type[Exception], ...], Any]] = []
+
+    def __get__(self, instance: Any, owner: object) -> ApiRoutes:
+        bound = super().__get__(instance, owner)
+        assert isinstance(bound, ApiRoutes)
+        bound.error_handlers = self.error_handlers
+        return bound
+
+    def handle_errors(self, first: Any, *more: type[Exception]) -> Any:  # type: ignore[override]
+        """Register an error handler for all exceptions or for some kinds, as Klein does."""
+        register = super().handle_errors(first, *more)
+        if not isinstance(first, type):
+            return register  # Klein has called this method again, with `Exception`.
+
+        def register_here(handler: Any) -> Any:
+            wrapped = register(handler)
+            self.error_handlers.append(((first, *more), wrapped))
+            return wrapped
+
+        return register_here
+
+    def bound_error_handlers(self) -> Iterator[Callable[[Any, Failure], Any]]:
+        """Yield the error handlers in their order. Each returns a failure that is not its kind."""
+        for kinds, handler in self.error_handlers:
+            yield partial(self._handle_error, kinds, handler)
+
+    def _handle_error(
+        self, kinds: tuple[type[Exception], ...], handler: Any, request: Any, failure: Failure
+    ) -> Any:
+        if not isinstance(failure.value, kinds):
+            return failure
+        return self.execute_error_handler(handler, request, failure)
+
+    if TYPE_CHECKING:
+
+        def route(self, url: str, **options: Any) -> Callable[[Handler], Handler]:  # type: ignore[override]
+            """Declare `route` again, because the type in Klein does not allow an `Answer`."""

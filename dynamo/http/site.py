@@ -1,0 +1,92 @@
+"""An HTTP server that offers several APIs on one port.
+
+    site(FormsApi(coordinator, status).app, ObjectsApi(coordinator).app,
+         reactor=reactor, wall_clock=time.time, body_limit=limit)
+
+Each API is a Klein app, made with `ApiRoutes`. Their routes are joined into one map.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.protocol import ServerFactory
+
+from dynamo.http.channel import Audit, Channel
+from dynamo.http.connections import Connections
+from dynamo.http.port import ErrorFormat, Observer, Port, Waited
+from dynamo.http.request import Request
+from dynamo.http.router import AccessCheck, Router
+from dynamo.http.routes import ApiRoutes
+from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.pause_detector import PauseDetector
+
+__all__ = ["AccessCheck", "ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "site"]
+
+
+@attrs.define(kw_only=True, eq=False, slots=False)
+class Site(Port, ServerFactory):
+    """A factory that makes a `Channel` for each connection to a port. `site` makes one."""
+
+    router: Router
+    audit: Audit | None = None
+
+    front: Callable[[Request], None] | None = None
+    """Gets each request in place of the router, and may let another process serve it."""
+
+    noisy = False
+
+    def buildProtocol(self, addr: Any) -> Channel:
+        return Channel(self, self.front or self.router.serve, self.audit)
+
+    @property
+    def requests_in_flight(self) -> int:
+        """Return the number of requests that are being handled."""
+        return sum(channel.is_busy for channel in self.connections.open)
+
+    def finish(self) -> Deferred[None]:
+        """Close each connection after the response to its current request.
+
+        The Deferred fires when no connection is left, also on other ports that share the limit.
+        Stop listening before the call, and call `abort` if it takes too long.
+        """
+        self.closing = True
+        self.close_connections()
+        return self.connections.when_empty()
+
+    def close_connections(self) -> None:
+        """Close each open connection after the response to its current request."""
+        for channel in list(self.connections.open):
+            channel.close_when_done()
+
+    def abort(self) -> None:
+        """Break off all connections at once."""
+        for channel in list(self.connections.open):
+            channel.abort()
+
+
+def site(
+    *apps: ApiRoutes,
+    reactor: Any,
+    check_access: AccessCheck | None = None,
+    budget: MemoryBudget | None = None,
+    connections: Connections | None = None,
+    pauses: PauseDetector | None = None,
+    **settings: Any,
+) -> Site:
+    """Return a factory that serves `apps` on one port. `settings` are fields of `Site` and `Port`.
+
+    Without `check_access`, everybody may use every route. Without `budget` and `connections`, the
+    port has limits of its own. Without `pauses`, every request counts as fresh.
+    """
+    return Site(
+        router=Router(apps, check_access),
+        reactor=reactor,
+        budget=budget or MemoryBudget(reactor),
+        connections=connections or Connections(reactor),
+        pauses=pauses or PauseDetector(reactor),
+        **settings,
+    )

@@ -1,0 +1,124 @@
+"""A temporary file for the bytes of uploads whose clients have stopped sending.
+
+An upload is stored in whole chunks. If its client stops in the middle of one, the node would hold
+that part in memory until the client goes on or times out. With many such clients it waits here.
+
+The file has no name, so it ends with the process. Its content is encrypted under keys that only the
+process has, because an upload may be one that must not lie on a disk in plain.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import IO, TypeVar
+
+import attrs
+from blake3 import blake3
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from dynamo.errors import Overloaded
+from dynamo.features.encryption.rules import CONTENT_KEY_BYTES, NO_NONCE, crypt_from
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.runtime.worker_threads import Run
+
+T = TypeVar("T")
+
+SLOT_BYTES = CHUNK_BYTES
+"""Bytes that one upload can have in the file."""
+
+SLOTS_MAX = 1024
+"""Uploads that can wait in the file. Further ones stay in memory."""
+
+
+@attrs.define(eq=False)
+class Slot:
+    """The place of one upload's bytes in the file."""
+
+    number: int
+    key: bytes
+    size: int = 0
+    digest: bytes = b""
+    users: int = 1
+    """The upload and the thread, as far as they still use the place."""
+
+
+class Spool:
+    """The temporary file of a node, in `folder`. `aside` runs calls in another thread."""
+
+    def __init__(self, folder: Path, aside: Run, random_bytes: Callable[[int], bytes]) -> None:
+        self._folder, self._aside, self._random_bytes = folder, aside, random_bytes
+        self._file: IO[bytes] | None = None
+        self._free = list(range(SLOTS_MAX))
+
+    async def put(self, pieces: Sequence[bytes]) -> Slot | None:
+        """Write bytes to the file. Return None if it has no room, or if the disk fails.
+
+        The caller must `free` the slot.
+        """
+        assert sum(map(len, pieces)) <= SLOT_BYTES
+        if not self._free:
+            return None
+        slot = Slot(self._free.pop(), self._random_bytes(CONTENT_KEY_BYTES))
+        try:
+            if self._file is None:
+                self._file = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
+            await self._run(slot, lambda file: _write(file, slot, pieces))
+        except BaseException as error:
+            self.free(slot)
+            if isinstance(error, OSError):
+                return None
+            raise
+        return slot
+
+    async def read(self, slot: Slot) -> bytes:
+        """Return the bytes of a slot. Raise `Overloaded` if the disk has lost them."""
+        data = await self._run(slot, lambda file: _read(file, slot))
+        if data is None:
+            raise Overloaded("memory for bodies")
+        return data
+
+    def free(self, slot: Slot) -> None:
+        """Give a slot back. With the last one, the disk gets its room back."""
+        slot.users -= 1
+        if slot.users:
+            return
+        self._free.append(slot.number)
+        if len(self._free) == SLOTS_MAX and self._file is not None:
+            file, self._file = self._file, None
+            self._aside(file.close).addErrback(lambda _: None)  # Nobody needs its content.
+
+    def _run(self, slot: Slot, call: Callable[[int], T]) -> Deferred[T]:
+        """Run a call with the file's descriptor. The slot stays in use until the call has ended.
+
+        That holds also if the result is cancelled. Otherwise a late write could hit another upload.
+        """
+        assert self._file is not None
+        file = self._file.fileno()
+        result: Deferred[T] = Deferred()
+
+        def end(outcome: T | Failure) -> None:
+            self.free(slot)
+            result.callback(outcome)
+
+        slot.users += 1
+        self._aside(lambda: call(file)).addBoth(end)
+        return result
+
+
+def _write(file: int, slot: Slot, pieces: Sequence[bytes]) -> None:
+    data = crypt_from(slot.key, NO_NONCE)(b"".join(pieces))
+    slot.size, slot.digest = len(data), blake3(data).digest()
+    if os.pwrite(file, data, slot.number * SLOT_BYTES) < len(data):
+        raise OSError("The disk is full.")
+
+
+def _read(file: int, slot: Slot) -> bytes | None:
+    try:
+        data = os.pread(file, slot.size, slot.number * SLOT_BYTES)
+    except OSError:
+        return None
+    return crypt_from(slot.key, NO_NONCE)(data) if blake3(data).digest() == slot.digest else None

@@ -1,0 +1,174 @@
+"""The contents of files on their way between clients and members, and their encryption.
+
+`dynamo.kernel.coordinator.bodies.uploads` moves the bytes. This module chooses how: a body may
+arrive with its request, or lie on some members already.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from functools import partial
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.features.encryption.rules import NO_NONCE, Crypt, PartsDecryptor, crypt_from
+from dynamo.features.encryption.service import KEY_META, Encryption, default_key
+from dynamo.kernel.coordinator.bodies.uploads import (
+    BodyTransfer,
+    ChunkTargets,
+    ReceivedBody,
+    StagedBody,
+    StoredBody,
+    StreamedBody,
+)
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.requests import (
+    Defaults,
+    QuorumOptions,
+    ReadResult,
+    Upload,
+    require_reachable,
+)
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.parts import PARTS_META, Part, decode_parts, list_size
+from dynamo.kernel.model.record import Version
+
+
+@attrs.define(eq=False)
+class FileContents:
+    """The part of a node that receives the contents of files, and streams them to clients."""
+
+    view: ClusterView
+    preferences: PreferenceCache
+    defaults: Defaults
+    bodies: BodyTransfer
+    encryption: Encryption
+
+    async def receive(
+        self, upload: Upload, bucket: Bucket, key: bytes, terms: QuorumOptions, write: bytes
+    ) -> ReceivedBody:
+        """Read the body of an upload, and bring its chunks to the replicas of `key`.
+
+        `write` is the id of the write.
+        """
+        body, targets = upload.body, partial(self.targets, bucket, key, terms)
+        if type(body) is StoredBody:
+            return await self.bodies.share(body, upload, targets(), write)
+        if type(body) is StagedBody:
+            return await self._take_staged(upload, body, bucket, targets, write)
+        if upload.key is not None or bucket.properties.documents:
+            upload = await self.encryption.protect(upload, bucket)
+        return await self.bodies.receive(upload, targets, write)
+
+    def targets(self, bucket: Bucket, key: bytes, terms: QuorumOptions) -> ChunkTargets:
+        """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
+        preference = self.preferences.preference_list(bucket.bucket_id, key, terms.n, terms.strict)
+        require_reachable(preference, terms.w)
+        return ChunkTargets(preference.names, preference.quorums(terms.w))
+
+    def release_fallbacks(
+        self, received: ReceivedBody, bucket: Bucket, key: bytes, terms: QuorumOptions
+    ) -> None:
+        """End the upload of a stored version on the nodes that do not own `key`.
+
+        Members may have come or gone since the chunks were sent. The record then went to other
+        nodes, and only owners are sure to get it later.
+        """
+        if not received.draft.chunks:
+            return
+        preference = self.preferences.preference_list(bucket.bucket_id, key, terms.n, terms.strict)
+        if others := [name for name in received.keepers if name not in preference.all_owners]:
+            # The record may still be on its way to some of them.
+            bodies = self.bodies
+            bodies.clock.callLater(
+                bodies.timeout, bodies.discard, replace(received, keepers=others)
+            )
+
+    async def _take_staged(
+        self,
+        upload: Upload,
+        staged: StagedBody,
+        bucket: Bucket,
+        targets: Callable[[], ChunkTargets],
+        write: bytes,
+    ) -> ReceivedBody:
+        """Send the chunks of a staged body on. If the bucket encrypts files, read it again."""
+        draft = staged.received.draft
+        if default_key(bucket) is None:
+            return await self.bodies.send_staged(draft, targets(), write)
+        pieces = self.bodies.send(draft, 0, draft.size, [self.view.replica(self.view.name)])
+        again = replace(upload, body=StreamedBody(pieces, draft.size))
+        return await self.bodies.receive(
+            await self.encryption.protect(again, bucket), targets, write
+        )
+
+    def stream(
+        self,
+        found: ReadResult,
+        version: Version,
+        start: int,
+        stop: int,
+        customer_key: bytes | None = None,
+    ) -> AsyncIterator[bytes]:
+        """Yield the bytes from `start` up to `stop` of one version, each piece verified.
+
+        `found` is the result of the read that showed the version. If a node fails, the next one
+        that may have the bytes is asked. An encrypted version is decrypted. `customer_key` is the
+        key that the client sent for it. The errors of `Encryption.content_key` are possible.
+        """
+        if KEY_META in version.meta:
+            return self._decrypted(found, version, start, stop, customer_key)
+        return self._stored_bytes(found, version, start, stop)
+
+    async def _decrypted(
+        self,
+        found: ReadResult,
+        version: Version,
+        start: int,
+        stop: int,
+        customer_key: bytes | None,
+    ) -> AsyncIterator[bytes]:
+        content_key = self.encryption.content_key(version, customer_key)
+        parts = await self.parts(found, version)
+        if parts:
+            nonces = [(part.size, part.nonce) for part in parts]
+            decrypt: Crypt = PartsDecryptor(content_key, nonces, start)
+        else:
+            decrypt = crypt_from(content_key, NO_NONCE, start)
+        pieces = self._stored_bytes(found, version, start, stop)
+        try:
+            async for piece in pieces:
+                yield decrypt(piece)
+        finally:
+            await pieces.aclose()
+
+    async def parts(self, found: ReadResult, version: Version) -> list[Part]:
+        """Return the parts in which a version was uploaded, or [] if it came as a whole."""
+        told = version.meta.get(PARTS_META)
+        if told is None:
+            return []
+        size = list_size(told)
+        last = replace(version, size=size, chunks=version.chunks[-1:], sizes=())
+        pieces = [piece async for piece in self._stored_bytes(found, last, 0, size)]
+        return decode_parts(b"".join(pieces))
+
+    def _stored_bytes(
+        self, found: ReadResult, version: Version, start: int, stop: int
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
+        ring, bucket_id, key = self.view.ring, found.bucket.bucket_id, found.key.encode()
+        ranking = ring.ranking(ring.partition(bucket_id, key))
+        # The replicas that answered the read most likely have the chunks. Any other node may have
+        # them too, because it was a fallback or owned the key before the ring changed.
+        names = [*found.replicas, *(n for n in ranking if n not in found.replicas)]
+        # Ask healthy nodes first, and this node first of all. Nodes that seem to be down come
+        # last, because one of them may be up after all and the only one with the chunk.
+        names.sort(key=lambda name: (not self.view.is_healthy(name), name != self.view.name))
+        holders = [self.view.replica(name) for name in names]
+        copies = found.bucket.properties.n or self.defaults.n
+        owners = self.preferences.preference_list(bucket_id, key, copies, False).owners
+        keeping = dict.fromkeys([*found.replicas, *owners])
+        keepers = [self.view.replica(name) for name in keeping if self.view.is_healthy(name)]
+        return self.bodies.send(version, start, stop, holders, keepers)

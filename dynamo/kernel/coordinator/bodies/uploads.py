@@ -1,0 +1,378 @@
+"""Transfer of file contents: from the client to the replicas, and back.
+
+**Uploads.** A body of up to `INLINE_MAX` bytes is stored inside the record. A larger one is cut
+into chunks of `CHUNK_BYTES`, named by their BLAKE3 digest. Each chunk goes to all targets while the
+next one arrives (`dynamo.kernel.coordinator.bodies.chunk_fan_out`).
+
+**Downloads.** Chunks are sent one after the other, each from any node that has it and verified
+against its digest. The next chunk is fetched while the client reads the present one.
+
+All chunks in memory share one `MemoryBudget`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import ExitStack, suppress
+from random import Random
+from typing import Any, NamedTuple
+
+import attrs
+import msgspec
+from blake3 import blake3
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import TooLarge
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut, free_chunks
+from dynamo.kernel.coordinator.bodies.downloads import (
+    PIECE_BYTES,
+    SILENT_S,
+    ChunkLease,
+    ChunkSender,
+    ChunkSource,
+    Keep,
+    PauseWatch,
+)
+from dynamo.kernel.coordinator.requests import Attempt, Upload
+from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.record import WRITE_BYTES, Version
+from dynamo.kernel.model.size_limits import CHUNKS_MAX
+from dynamo.kernel.quorum.counting import JointQuorum
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.wire import peer_messages
+from dynamo.runtime.memory_budget import MemoryBudget
+
+INLINE_MAX = 64 * 1024
+"""Bytes of the largest body that is stored inside its record."""
+CHUNK_BYTES = 1024 * 1024
+"""Bytes of a chunk. The last chunk of a file may be shorter."""
+FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
+"""Bytes of the largest file, also if it is uploaded in parts."""
+
+TRY_BYTES = 4
+"""Length of the random end of an upload's name."""
+
+
+class ChunkTargets(NamedTuple):
+    """The nodes that get the chunks of a body, and those of them that must."""
+
+    names: Sequence[str]
+    needed: JointQuorum
+
+
+class ReceivedBody(msgspec.Struct, frozen=True):
+    """The draft of a version, and the nodes that keep its chunks until it is stored."""
+
+    draft: Version
+    keepers: Sequence[str] = ()
+    upload: bytes = b""
+    """The name under which they keep them (`dynamo.kernel.storage.records.chunk_uses`)."""
+
+
+@attrs.frozen
+class StagedBody:
+    """A body that arrived before its key was known, in place of a `ByteSource`."""
+
+    received: ReceivedBody
+
+    @property
+    def length(self) -> int | None:
+        return self.received.draft.size
+
+    async def read(self, size: int) -> bytes:
+        raise AssertionError("a staged body is not read again")
+
+
+@attrs.frozen(kw_only=True)
+class StoredBody:
+    """A body whose chunks are on some members already, in place of a `ByteSource`.
+
+    `dynamo.kernel.model.record.Version` explains the fields that have no text here.
+    """
+
+    size: int
+    etag: str
+    chunk_size: int
+    chunks: tuple[bytes, ...]
+    sizes: tuple[int, ...] = ()
+    holders: tuple[str, ...]
+    """Members to fetch missing chunks from, the best first."""
+
+    @classmethod
+    def of(cls, version: Version, holders: tuple[str, ...]) -> StoredBody:
+        """Return the body of a version in chunks, which the `holders` are likely to have."""
+        return cls(
+            size=version.size,
+            etag=version.etag,
+            chunk_size=version.chunk_size,
+            chunks=version.chunks,
+            sizes=version.sizes,
+            holders=holders,
+        )
+
+    @property
+    def length(self) -> int | None:
+        return self.size
+
+    async def read(self, size: int) -> bytes:
+        raise AssertionError("a stored body is not read again")
+
+
+@attrs.define(eq=False)
+class StreamedBody:
+    """The bytes of a stored file, read again for another file, as a `ByteSource`."""
+
+    pieces: AsyncIterator[bytes]
+    length: int | None
+    _held: bytes = b""
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes, fewer at the end."""
+        found, left = [self._held[:size]], size - len(self._held[:size])
+        self._held = self._held[size:]
+        # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
+        with suppress(StopAsyncIteration):
+            while left and (piece := await anext(self.pieces)):
+                found.append(piece[:left])
+                self._held, left = piece[left:], left - len(piece[:left])
+        return b"".join(found)
+
+
+@attrs.define(eq=False)
+class BodyTransfer:
+    """The part of a node that receives and sends file contents for its clients."""
+
+    view: ClusterView
+    clock: IReactorTime
+    rng: Random
+    """The source of random ids for writes and downloads."""
+    max_bytes: int
+    """Size of the largest file that this node accepts."""
+    timeout: float
+    """Seconds to wait for targets that store chunks."""
+    budget: MemoryBudget = attrs.field(
+        default=attrs.Factory(lambda self: MemoryBudget(self.clock), True)
+    )
+    _silence: TimeoutQueue = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._silence = TimeoutQueue(self.clock, SILENT_S)
+
+    def write_id(self, attempt: Attempt | None) -> bytes:
+        """Return the id of a write: the one that all tries of its request share, or a new one."""
+        return self.rng.randbytes(WRITE_BYTES) if attempt is None else attempt.write
+
+    async def receive(
+        self, upload: Upload, targets: Callable[[], ChunkTargets], write: bytes
+    ) -> ReceivedBody:
+        """Read a body to its end. If it is large, store its chunks on the nodes `targets()`.
+
+        `write` is the id of the write that will name the chunks.
+
+        Raises `TooLarge`, `QuorumNotMet`, `StorageFull`, and the errors of the body.
+        """
+        length = upload.body.length
+        if length is not None and length > self.max_bytes:
+            raise TooLarge("body", self.max_bytes)
+        if length is None or length > INLINE_MAX:
+            targets()  # If too few of them are up, the client need not send the body.
+        first = await upload.body.read(INLINE_MAX + 1)
+        if len(first) > INLINE_MAX or (first and upload.in_chunks):
+            return await self._take_chunks(upload, first, targets(), write)
+        etag = blake3(first).hexdigest()
+        body = first if upload.encrypt is None else upload.encrypt(first)
+        return ReceivedBody(_draft(upload, write, len(first), etag, body=body))
+
+    async def _take_chunks(
+        self, upload: Upload, first: bytes, targets: ChunkTargets, write: bytes
+    ) -> ReceivedBody:
+        """Store a large body, whose beginning is `first`, as chunks."""
+        spread = self._fan_out(targets, write)
+        whole = blake3()
+        chunks: list[bytes] = []
+        size = 0
+        try:
+            piece = first + await upload.body.read(CHUNK_BYTES - len(first))
+            while piece:
+                size += len(piece)
+                if size > self.max_bytes:
+                    raise TooLarge("body", self.max_bytes)
+                if chunks or len(piece) == CHUNK_BYTES or upload.encrypt is not None:
+                    whole.update(piece)
+                if upload.encrypt is not None:
+                    piece = upload.encrypt(piece)
+                digest = blake3(piece).digest()
+                chunks.append(digest)
+                spread.send(digest, piece, self.budget.hold(len(piece)))
+                del piece  # The client may take long for the next one.
+                await spread.wait_for_room(self.timeout)
+                piece = await upload.body.read(CHUNK_BYTES)
+            await spread.complete(self.timeout)
+        except BaseException:
+            spread.discard(chunks)
+            raise
+        is_hashed = size >= CHUNK_BYTES or upload.encrypt is not None
+        etag = whole.hexdigest() if is_hashed else chunks[0].hex()
+        draft = _draft(upload, write, size, etag, chunk_size=CHUNK_BYTES, chunks=tuple(chunks))
+        return ReceivedBody(draft, targets.names, spread.upload)
+
+    def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
+        """Return a new upload for `write` to the `targets`."""
+        name, replicas = (
+            write + self.rng.randbytes(TRY_BYTES),
+            map(self.view.replica, targets.names),
+        )
+        return ChunkFanOut(name, list(replicas), targets.needed, self.clock)
+
+    async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
+        """Store a body on this node alone, until the end of `scope`."""
+        here = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
+        received = await self.receive(upload, lambda: here, self.write_id(None))
+        scope.callback(self.discard, received)
+        return StagedBody(received)
+
+    async def send_staged(
+        self, draft: Version, targets: ChunkTargets, write: bytes
+    ) -> ReceivedBody:
+        """Send the chunks of a staged body to `targets`, for the write with the id `write`."""
+        me, (names, needed) = self.view.name, targets
+        here, is_target = self.view.replica(me), me in names
+        others = [name for name in names if name != me]
+        spread = self._fan_out(ChunkTargets(others, needed.without(me)), write)
+        sent = ReceivedBody(msgspec.structs.replace(draft, write=write), names, spread.upload)
+        try:
+            if is_target and draft.chunks:
+                await here.call(peer_messages.ChunksMissing(draft.chunks, spread.upload))
+            for digest in draft.chunks:
+                room = await self.budget.take(CHUNK_BYTES)
+                try:
+                    data = await here.read_chunk(digest)
+                except BaseException:
+                    room.free()
+                    raise
+                spread.send(digest, data, room)
+                await spread.wait_for_room(self.timeout)
+            await spread.complete(self.timeout)
+        except BaseException:
+            spread.discard(draft.chunks)
+            self.discard(msgspec.structs.replace(sent, keepers=[me]))
+            raise
+        return sent
+
+    def discard(self, received: ReceivedBody) -> None:
+        """Delete the chunks of a body whose write has failed, unless a record refers to them."""
+        for name in received.keepers if received.draft.chunks else ():
+            free_chunks(self.view.replica(name), received.draft.chunks, received.upload, self.clock)
+
+    async def share(
+        self, stored: StoredBody, upload: Upload, targets: ChunkTargets, write: bytes
+    ) -> ReceivedBody:
+        """Bring chunks that some members have to the `targets`.
+
+        `write` is the id of the write that will name the chunks. Until then the targets keep them,
+        even if the file that they come from is deleted.
+
+        A target that has them already gets no bytes. Raises `TooLarge`, `QuorumNotMet`,
+        `StorageFull`, and `MissingChunks` if nobody has a chunk any more.
+        """
+        if len(stored.chunks) > CHUNKS_MAX:
+            raise TooLarge("object", FILE_BYTES_MAX)
+        holders = [self.view.replica(name) for name in stored.holders]
+        source, spread = self._source(holders), self._fan_out(targets, write)
+        lease = ChunkLease(spread.upload.hex(), stored.chunks, holders, self.clock)
+        is_kept = False
+
+        async def fetch(digest: bytes) -> bytes:
+            nonlocal is_kept
+            if not is_kept:  # Their file may be deleted before all chunks are copied.
+                is_kept = True
+                await lease.acquire()
+            return await source.fetch(digest)
+
+        try:
+            await spread.share(stored.chunks, fetch, self.timeout)
+        except BaseException:
+            spread.discard(stored.chunks)
+            raise
+        finally:
+            is_kept = True  # The write does not wait for the targets that still lack some.
+            lease.release()
+        chunks = {"chunk_size": stored.chunk_size, "chunks": stored.chunks, "sizes": stored.sizes}
+        draft = _draft(upload, write, stored.size, stored.etag, **chunks)
+        return ReceivedBody(draft, targets.names, spread.upload)
+
+    async def send(
+        self,
+        version: Version,
+        start: int,
+        stop: int,
+        holders: Sequence[Replica],
+        keepers: Sequence[Replica] = (),
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the bytes from `start` up to `stop` of a version, each piece verified.
+
+        Chunks come from `holders`. The `keepers` do not delete them before the download ends.
+        """
+        if not version.chunk_size:
+            yield version.body[start:stop]
+            return
+        spans = version.spans(start, stop)
+        needed = tuple(version.chunks[number] for number, _, _ in spans)
+        lease = ChunkLease(self.rng.randbytes(12).hex(), needed, keepers, self.clock)
+        source, pause = self._source(holders), PauseWatch(self.budget)
+        chunk: ChunkSender | None = None
+        ahead: ChunkSender | None = None
+        if len(needed) == 1 and keepers:
+            ahead = self._outgoing(version, spans[0][0], source, lease.acquire)
+        try:
+            if len(needed) > 1 and keepers:
+                ahead = self._outgoing(version, spans[0][0], source)
+                ahead.fetch_ahead()
+                # If no keeper has a chunk, look for it now. If it is gone, the client then gets an
+                # error instead of half a file.
+                for digest in (await lease.acquire())[:1]:
+                    await source.fetch(digest)
+            for done, (number, low, high) in enumerate(spans, 1):
+                lease.read = done - 1
+                chunk = ahead or self._outgoing(version, number, source)
+                if done < len(spans):
+                    ahead = self._outgoing(version, spans[done][0], source)
+                    ahead.fetch_ahead()
+                for at in range(low, high, PIECE_BYTES):
+                    end = min(at + PIECE_BYTES, high)
+                    yield pause.begin(await chunk.read(at, end), chunk, ahead)
+                    pause.end()
+                chunk.release_memory()
+        finally:
+            pause.end()
+            lease.release()
+            for left in (chunk, ahead):
+                if left is not None:
+                    left.release_memory()
+
+    def _source(self, holders: Sequence[Replica]) -> ChunkSource:
+        return ChunkSource(holders, self._silence, self.timeout)
+
+    def _outgoing(
+        self, version: Version, number: int, source: ChunkSource, keep: Keep | None = None
+    ) -> ChunkSender:
+        """Return a chunk for the client. `ChunkSender` explains `keep`."""
+        digest = version.chunks[number]
+
+        def fetch() -> Deferred[bytes]:
+            return Deferred.fromCoroutine(source.fetch(digest))
+
+        return ChunkSender(self.budget, version.chunk_size, fetch, keep)
+
+
+def _draft(source: Upload, write: bytes, size: int, etag: str, **stored: Any) -> Version:
+    """Return the write with the id `write` for a body. `stored` says where its content is."""
+    meta = dict(source.meta)
+    if source.describe is not None:
+        described = source.describe()
+        etag = described.pop("etag", etag)
+        meta.update(described)
+    notes = make_documents(source.notes) if source.notes else ()
+    return Version("", 0, 0, write, size, etag, source.content_type, meta, notes=notes, **stored)

@@ -1,0 +1,398 @@
+"""Operations on buckets: create, change, find and delete.
+
+The node that takes the client's request makes the change itself. It asks most members for the
+latest state of the bucket, derives the new state from it, and sends that to all members
+(`dynamo.kernel.coordinator.buckets.bucket_register`). States can be merged in any order
+(`dynamo.kernel.model.bucket`). So a message that arrives twice, or hours late, undoes nothing.
+
+If several clients create the same bucket at once, one of them must learn that it made the bucket.
+So a request first claims the bucket's next generation at one node, which grants it to one request
+only. Requests that change the same bucket take turns
+(`dynamo.kernel.coordinator.buckets.bucket_turns`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from random import Random
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import (
+    BadRequest,
+    BucketExists,
+    NoSuchBucket,
+    NotReady,
+    QuorumNotMet,
+    Replaced,
+    TooLarge,
+)
+from dynamo.features.access.rules.entries import ADMIN
+from dynamo.features.mirrors.rules.mirrors import REMOTE_MARK
+from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
+from dynamo.kernel.coordinator.buckets.bucket_turns import BucketTurns, Derive
+from dynamo.kernel.coordinator.requests import Attempt, Defaults, require_client, stays
+from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, tell_nobody
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import (
+    CLOSING,
+    DOCUMENTS_BYTES_MAX,
+    GENERATIONS_MAX,
+    Bucket,
+    BucketProperties,
+    describe_name,
+)
+from dynamo.kernel.model.bucket_limits import BucketLimits
+from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire.peer_messages import (
+    BucketClaim,
+    BucketClaimReply,
+    BucketForward,
+    PeerReply,
+    PeerRequest,
+)
+from dynamo.log import make_logger
+
+AWAY_S = 1.0
+"""Seconds for which a node that was away asks the others for a bucket that it knows."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class BucketCoordinator:
+    """The part of a node that carries out its clients' operations on buckets."""
+
+    view: ClusterView
+    buckets: BucketTable
+    clock: IReactorTime
+    hybrid: HybridClock
+    wall_ms: Callable[[], int]
+    defaults: Defaults
+    limits: BucketLimits
+    rng: Random
+    tell: Tell = tell_nobody
+    register: BucketRegister = attrs.field(init=False)
+    turns: BucketTurns = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.register = BucketRegister(
+            self.view,
+            self.buckets,
+            self.clock,
+            lambda stamp: self.hybrid.observe(self.wall_ms(), stamp),
+        )
+        self.turns = BucketTurns(
+            self.view, self.register, self.clock, self.hybrid, self.wall_ms, self.rng
+        )
+
+    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+        """Return the functions that answer peers, for
+        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        return {BucketClaim: self.turns.grant, BucketForward: self.register.pass_on}
+
+    async def find(self, name: str) -> Bucket:
+        """Return a bucket.
+
+        Raises `NoSuchBucket` only if most members know of none, and `QuorumNotMet` if too few
+        answer.
+        """
+        bucket = self.buckets.get(name)
+        if not bucket.is_there:
+            bucket = await self.register.latest(name, self._deadline())
+        elif self.view.was_away():
+            # The bucket may have been deleted meanwhile, and made again. If too few members answer,
+            # this node serves by what it knows, like any node that is cut off.
+            try:
+                bucket = await self.register.latest(name, self.clock.seconds() + AWAY_S)
+            except QuorumNotMet:
+                await self.catch_up()
+                bucket = self.buckets.get(name)
+                if not bucket.is_there:
+                    raise
+        if not bucket.is_there:
+            raise NoSuchBucket(name)
+        return bucket
+
+    async def list_all(self) -> list[Bucket]:
+        """Return all buckets that this node knows, sorted by name."""
+        if self.view.was_away():
+            await self.catch_up()
+        names = {*(bucket.name for bucket in self.buckets.by_id.values()), *self.buckets.unstored}
+        known = map(self.buckets.get, sorted(names))
+        return [bucket for bucket in known if bucket.is_there and not bucket.is_entry]
+
+    async def catch_up(self) -> None:
+        """Learn what this node has missed. Raise `NotReady` if it stays behind the others."""
+        await self.view.catch_up()
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
+
+    async def make(
+        self,
+        name: str,
+        properties: BucketProperties,
+        *,
+        change: bool,
+        edit: Callable[[BucketProperties], BucketProperties] | None = None,
+        attempt: Attempt | None = None,
+        left: Callable[[], bool] = stays,
+    ) -> BucketClaimReply:
+        """Create a bucket. If it exists and `change` is true, give it these properties.
+
+        With `edit`, a bucket that exists gets the result of `edit` for its latest properties
+        instead. `edit` may refuse by an error.
+
+        Raises `BucketExists` if the bucket exists and `change` is false. Raises `BadRequest` and
+        changes nothing if `left()` returns True, because the client has gone then. Raises
+        `Replaced` if the client repeats the request, and the bucket was deleted since. Also raises
+        `TooManyBuckets`, `SettingsFull` and `QuorumNotMet`.
+        """
+        until = self._deadline()
+        while True:
+            known = await self._latest(name, until, left)
+            if (done := _earlier_stamp(known, attempt)) is not None:
+                if not known.is_there:
+                    raise Replaced
+                return await self._answer_again(known, done, until)
+            if known.is_there:
+                if not change:
+                    raise BucketExists(name)
+                with suppress(NoSuchBucket):
+                    edit = edit or (lambda _: properties)
+                    changed = await self._change(known, edit, attempt, until, left)
+                    return BucketClaimReply(self.view.name, changed, False)
+                continue  # The bucket was deleted meanwhile.
+            _require_generation(known)
+            stamp = self._stamp(known)
+            # Other entries are never changed, or only one request can create them.
+            may_have_rivals = not known.is_entry or name == ADMIN or name.startswith(REMOTE_MARK)
+            intent = known.intend(stamp) if may_have_rivals else known
+            # The clock of this machine may be behind. The stamp follows those of the others.
+            wanted = _remember(intent.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
+            self._require_room(known, wanted)
+            claim = BucketClaim(name, wanted.generation, f"{self.view.name}/{stamp}")
+            node = await self.turns.claim(name, claim)
+            if node is not None and (not may_have_rivals or await self._announce(intent, until)):
+                # Some members may now store this state. A retry with another state could create the
+                # bucket twice, so this request tries no other.
+                await self.register.publish(wanted, until)
+                if not wanted.is_entry:
+                    self.tell(bucket_made(name, self.view.name))
+                return BucketClaimReply(node, wanted, True)
+            # Another request was faster. Wait until it has made the bucket, or has failed.
+            await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
+
+    async def change_documents(
+        self,
+        name: str,
+        edit: Callable[[BucketProperties], Mapping[str, str]],
+        *,
+        attempt: Attempt | None = None,
+        left: Callable[[], bool] = stays,
+    ) -> Bucket:
+        """Change documents of a bucket (`dynamo.kernel.model.documents`).
+
+        `edit` gets the latest properties and returns the new texts by name, "" for a document to
+        delete. It may refuse by an error. If the client repeats the request, nothing changes any
+        more. Also raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet`, and
+        `BadRequest` if the client has gone.
+        """
+        until = self._deadline()
+        known = await self._latest(name, until, left)
+        if not known.is_there:
+            raise NoSuchBucket(name)
+        if _earlier_stamp(known, attempt) is not None:
+            # That try may have told only some members.
+            await self.register.publish(known, until)
+            return known
+
+        async def derive(state: Bucket, stamp: int) -> Bucket:
+            texts = edit(state.properties)
+            properties = state.properties.with_documents(stamp, texts)
+            if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
+                raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
+            # Only the documents get the new stamp. So a node of an earlier release, which takes no
+            # turn, can change other properties at the same time.
+            changed = _remember(state.change(state.stamp, properties), attempt, stamp)
+            if CLOSING not in texts:  # A bucket can also be deleted if there is no room.
+                self._require_room(state, changed)
+            return changed
+
+        return await self._take_turn(known, derive, until, left)
+
+    async def delete(
+        self,
+        name: str,
+        *,
+        require: Callable[[Bucket], None] = lambda bucket: None,
+        attempt: Attempt | None = None,
+        left: Callable[[], bool] = stays,
+    ) -> BucketClaimReply:
+        """Delete the present generation of a bucket. A bucket created later is not affected.
+
+        `require` gets the latest state of the bucket, and may refuse by an error. `left()` returns
+        True once the client has gone. Raises `NoSuchBucket`, `QuorumNotMet`, and `BadRequest` if
+        the client has gone. Raises `Replaced` if the client repeats the request, and the bucket was
+        made again since.
+        """
+        until = self._deadline()
+        known = await self._latest(name, until, left)
+        if (done := _earlier_stamp(known, attempt)) is not None:
+            if known.is_there:
+                raise Replaced
+            return await self._answer_again(known, done, until)
+        if not known.is_there:
+            raise NoSuchBucket(name)
+        require(known)
+        stamp = self._stamp(known)
+        gone = _remember(known.delete(stamp), attempt, stamp)
+        await self.register.publish(gone, until)
+        if not gone.is_entry:
+            self.tell(bucket_deleted(name, self.view.name))
+        return BucketClaimReply(self.view.name, gone, False)
+
+    async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
+        """Make a deleted bucket again, and return its latest state.
+
+        `is_needed` gets the state of the deleted bucket. If it returns False, the bucket stays
+        deleted. Raises `QuorumNotMet`.
+        """
+        until = self._deadline()
+        known = await self.register.latest(name, until)
+        if known.is_there or not is_needed(known):
+            return known
+        restored = known.restore()
+        await self._keep_rights(known.bucket_id, restored.bucket_id)
+        await self.register.publish(restored, until)
+        log.warn(
+            "Bucket {name} is there again. After its deletion, clients stored files in it through "
+            "nodes that were cut off from most others.",
+            name=repr(name),
+        )
+        self.tell(bucket_made(name, self.view.name))
+        return restored
+
+    async def _keep_rights(self, gone: bytes, restored: bytes) -> None:
+        """Give access keys the rights that they had in a deleted bucket, now that it is made again.
+
+        `gone` and `restored` are the ids of both. Leave out a right that was given before, because
+        it may have been taken away since.
+        """
+        for right in self.buckets.access.rights(gone):
+            entry = msgspec.structs.replace(right, bucket_id=restored).entry_name
+            if not self.buckets.get(entry).generation:
+                with suppress(BucketExists):
+                    await self.make(entry, BucketProperties(entry=b""), change=False)
+
+    def _require_room(self, known: Bucket, wanted: Bucket) -> None:
+        self.limits.require_room(self.buckets.by_id, self.buckets.sizes, known, wanted)
+
+    async def _latest(self, name: str, until: float, left: Callable[[], bool]) -> Bucket:
+        """Return the latest state of a bucket, provided that the client still waits.
+
+        This process may have been stopped for a while with the request in its socket. The client
+        may have given up since, and may never have meant to change this state.
+        """
+        known = await self.register.latest(name, until, asks_all=True)
+        require_client(left)
+        return known
+
+    async def _answer_again(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
+        """Return the answer to an earlier try of a change, which had the stamp `done`.
+
+        That try may have told only some members.
+        """
+        await self.register.publish(known, until)
+        is_new = known.is_there and wall_ms_of(done) == known.created_ms
+        return BucketClaimReply(self.view.name, known, is_new)
+
+    async def _change(
+        self,
+        known: Bucket,
+        edit: Callable[[BucketProperties], BucketProperties],
+        attempt: Attempt | None,
+        until: float,
+        left: Callable[[], bool],
+    ) -> Bucket:
+        """Change the properties of a bucket by `edit`. Its owner and its documents stay.
+
+        All members are told even if nothing changes. An earlier request that set the same
+        properties may have reached only some of them.
+        """
+
+        async def derive(state: Bucket, stamp: int) -> Bucket:
+            before = state.properties
+            wanted = msgspec.structs.replace(
+                edit(before), owner=before.owner, documents=before.documents
+            )
+            await self._require_copies(state, wanted)
+            changed = state.change(state.stamp if wanted == before else stamp, wanted)
+            return _remember(changed, attempt, stamp)
+
+        if not known.is_entry:
+            return await self._take_turn(known, derive, until, left)
+        # An entry is replaced as a whole, so the later of two changes may simply win.
+        wanted = await derive(known, self._stamp(known))
+        await self.register.publish(wanted, until)
+        return wanted
+
+    async def _take_turn(
+        self, known: Bucket, derive: Derive, until: float, left: Callable[[], bool]
+    ) -> Bucket:
+        read = partial(self._latest, known.name, until, left)
+        return await self.turns.change(known, derive, until, read)
+
+    async def _require_copies(self, known: Bucket, properties: BucketProperties) -> None:
+        """Raise `NotReady` if a bucket would get fewer copies while a member may need them.
+
+        A member that lost its disk gets its files back from the other owners. With fewer copies
+        these would not be owners any more.
+        """
+        before, after = known.properties.n or self.defaults.n, properties.n or self.defaults.n
+        if after >= before:
+            return
+        await self.view.refresh()
+        recovering = [m.name for m in self.view.members() if m.refill is not None]
+        if recovering:
+            raise NotReady(
+                f"{' and '.join(recovering)} must first recover lost data and may need all copies. "
+                "Then the bucket can have fewer. `dynamo status` shows the progress."
+            )
+
+    async def _announce(self, intent: Bucket, until: float) -> bool:
+        """Tell most members the intent to create a bucket. Return False if one of them knows that
+        another request has created it meanwhile."""
+        return (await self.register.spread(intent, until)).generation == intent.generation
+
+    def _stamp(self, known: Bucket) -> int:
+        return self.hybrid.tick(self.wall_ms(), after=known.last_stamp)
+
+    def _deadline(self) -> float:
+        return self.clock.seconds() + self.defaults.timeout
+
+
+def _require_generation(known: Bucket) -> None:
+    """Raise `BadRequest` if a name has no generation left."""
+    if known.generation == GENERATIONS_MAX:
+        raise BadRequest(
+            "bucket_name_used_up",
+            f"This name is used up, because {describe_name(known.name)} was made "
+            f"{GENERATIONS_MAX} times. Use another name.",
+        )
+
+
+def _earlier_stamp(known: Bucket, attempt: Attempt | None) -> int | None:
+    """Return the stamp of an earlier try of the same request, None if there was none."""
+    return None if attempt is None else dict(known.changes).get(attempt.write)
+
+
+def _remember(wanted: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
+    return wanted if attempt is None else wanted.with_change(attempt.write, stamp)

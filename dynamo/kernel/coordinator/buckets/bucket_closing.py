@@ -1,0 +1,119 @@
+"""Deleting a bucket only if it has no files, while clients may write to it.
+
+All live members first learn that the bucket is closing. From then on they acknowledge no write in
+it. So every write that was acknowledged is there when the node looks for files. If there are none,
+all live members learn that the bucket may be deleted at any later time, even if this fails now.
+
+If the node fails, the bucket is open again after a minute. Each member measures that by its own
+monotonic clock, from the moment when a write first meets the closed bucket there. The node gives up
+after half a minute, so no bucket is deleted that is open again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from random import Random
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import DynamoError, NoSuchBucket, NotReady
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.requests import Attempt, stays
+from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
+from dynamo.kernel.wire.peer_messages import BucketClaimReply
+
+CLOSING_S = 60.0
+"""Seconds after which a bucket is open again."""
+
+OLD_MS = 10 * 60_000
+"""A document of this age, in milliseconds, was left by a node that has failed."""
+
+
+@attrs.define(eq=False)
+class BucketClosing:
+    """The part of a node that deletes empty buckets, and refuses writes to them meanwhile."""
+
+    buckets: BucketCoordinator
+    clock: IReactorTime
+    rng: Random
+    _met: dict[str, tuple[str, float]] = attrs.field(factory=dict)
+    """By bucket name, the text of its document, and the time when a write first met it here."""
+
+    async def delete_if_empty(
+        self,
+        name: str,
+        require_empty: Callable[[], Awaitable[None]],
+        *,
+        attempt: Attempt | None = None,
+        left: Callable[[], bool] = stays,
+    ) -> BucketClaimReply:
+        """Delete a bucket, unless `require_empty` raises an error because it has files.
+
+        `left()` returns True once the client has gone. Raises `NotReady` if another request deletes
+        the bucket as well, and the errors of `BucketCoordinator.delete`.
+        """
+        try:
+            await require_empty()
+        except NoSuchBucket:
+            if attempt is None:
+                raise
+            # An earlier try may have deleted the bucket, and gets the same answer.
+            return await self.buckets.delete(name, attempt=attempt, left=left)
+        # The text of the document is the present time in milliseconds, plus a random number. So the
+        # request recognizes its own document, and all members can tell how old it is.
+        mine = str(self.buckets.wall_ms() + self.rng.randrange(1000))
+        until = self.clock.seconds() + CLOSING_S / 2
+
+        def require_closed(properties: BucketProperties) -> None:
+            if properties.document(CLOSING) != mine or self.clock.seconds() > until:
+                raise NotReady(f"The bucket {name!r} was opened again meanwhile. Try again.")
+
+        def announce_deletion(properties: BucketProperties) -> Mapping[str, str]:
+            require_closed(properties)
+            return {CLOSING: mine, DELETION: mine}
+
+        def reopen(properties: BucketProperties) -> Mapping[str, str]:
+            return {CLOSING: ""} if properties.document(CLOSING) == mine else {}
+
+        await self.buckets.change_documents(name, lambda _: {CLOSING: mine}, left=left)
+        try:
+            await require_empty()
+            await self.buckets.change_documents(name, announce_deletion, left=left)
+            return await self.buckets.delete(
+                name,
+                require=lambda known: require_closed(known.properties),
+                attempt=attempt,
+                left=left,
+            )
+        except Exception:
+            with suppress(DynamoError):
+                await self.buckets.change_documents(name, reopen)
+            raise
+
+    async def require_open(self, bucket: Bucket) -> None:
+        """Raise `NotReady` if a bucket is closing, so that a write must not be acknowledged.
+
+        Raise `NoSuchBucket` if it was deleted during the write, and another bucket has its name.
+        """
+        if self.buckets.view.was_away():
+            await self.buckets.catch_up()
+        known = self.buckets.buckets.get(bucket.name)
+        if known.generation != bucket.generation:
+            raise NoSuchBucket(bucket.name)
+        text = known.properties.document(CLOSING)
+        if not text or int(text) < self.buckets.wall_ms() - OLD_MS:
+            self._met.pop(bucket.name, None)
+            return
+        now = self.clock.seconds()
+        while self._met and next(iter(self._met.values()))[1] < now - OLD_MS / 1000:
+            del self._met[next(iter(self._met))]  # This bucket was deleted.
+        if self._met.get(bucket.name, ("", 0.0))[0] != text:
+            self._met.pop(bucket.name, None)
+            self._met[bucket.name] = (text, now)
+        if now < self._met[bucket.name][1] + CLOSING_S:
+            raise NotReady(
+                f"The bucket {bucket.name!r} is being deleted, unless it has files. Try again in a "
+                "moment."
+            )

@@ -1,0 +1,292 @@
+"""The latest state of each bucket, read from most members and written to all.
+
+Every member stores the states of all buckets. Once a state was read or published, every later read
+finds this state or a newer one. This is the register of Attiya, Bar-Noy and Dolev ("Sharing Memory
+Robustly in Message-Passing Systems", 1995). It merges states where theirs compares timestamps.
+Only the first member of each host counts towards "most" (`dynamo.kernel.hosts`).
+
+Clients are mostly served by what a member knows itself. So a change also has to reach the other
+members. One that does not store it at once is reminded, and catches up before it serves again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList, TimeoutError
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
+from dynamo.features.first_release.forwarding import fit_bucket
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
+from dynamo.kernel.quorum.counting import JointQuorum, majority
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire.peer_messages import (
+    BucketForward,
+    BucketMerge,
+    BucketRead,
+    BucketsReply,
+    PeerReply,
+)
+
+NAMESPACE = b"buckets!"
+"""The bucket id under which the names of buckets themselves are placed on the ring."""
+HERE = ("alive", "suspect")
+"""The liveness of members that may be up."""
+RETRY_S = 0.1
+"""Seconds between two tries."""
+SILENT_S = 0.3
+"""Seconds after which a member counts as silent. Then others are asked, or a change goes on without
+it."""
+READ_S = 2.0
+"""Seconds that a look-up may take."""
+FIRST_TRY_S = 0.5
+"""Seconds that a member may take to store a new state. The time doubles with each further try."""
+
+_Poll = Poll[str, PeerReply]
+
+
+@attrs.define(eq=False)
+class BucketRegister:
+    """The shared states of all buckets, as this node reads and writes them."""
+
+    view: ClusterView
+    buckets: BucketTable
+    clock: IReactorTime
+    observe: Callable[[int], object]
+    """Called with the stamps of the members that were asked, for the hybrid clock. So a bucket that
+    is made now has a later stamp than the files of the one before."""
+
+    async def latest(self, name: str, until: float, *, asks_all: bool = False) -> Bucket:
+        """Return the latest state of a bucket. By then most members know this state.
+
+        If some of them know an older state, most members are told the latest one first. The request
+        that made it may have stopped half-way, and a later read could miss it. Raises
+        `QuorumNotMet` at `until`, in seconds of the clock, or after `READ_S`.
+
+        With `asks_all`, all members are asked at once, so that a silent one costs no time.
+        """
+        me, poll, until = self.view.name, _Poll(self.clock), min(until, self._now() + READ_S)
+        quorums = self._quorums()
+        there = [n for n in self._members(name) if n != me and not self._is_gone(n)]
+        there.sort(key=self.view.is_healthy, reverse=True)
+        first = len(there) if asks_all else majority(len(there))
+        for asked, seconds in ((there[:first], SILENT_S), (there[first:], READ_S)):
+            for node in asked:
+                call = self.view.replica(node).call(BucketRead(name))
+                poll.ask(node, call.addTimeout(READ_S, self.clock))
+            left = max(until - self._now(), 0.0)
+            await poll.wait(min(seconds, left), lambda: quorums.is_met({me, *poll.answers}))
+            if quorums.is_met({me, *poll.answers}):
+                break
+        else:
+            answered = quorums.shortfall({me, *poll.answers})
+            raise _too_few("look-up", name, answered, poll.missing_answers())
+        for reply in poll.answers.values():
+            assert isinstance(reply, BucketsReply)
+            self.observe(reply.stamp)
+        states = [self.buckets.stored(name), *(_state(name, r) for r in poll.answers.values())]
+        latest = _merged(states)
+        if any(state != latest for state in states):
+            # The members that store it now may know of a rival creation that is still on its way.
+            found = await self.spread(latest, self._now() + READ_S)
+            if found.generation == latest.generation and INTENT in dict(found.changes):
+                return latest.intend(dict(found.changes)[INTENT])
+        return latest
+
+    async def spread(self, bucket: Bucket, until: float) -> Bucket:
+        """Tell most members a state that changes nothing for clients. Return it merged with theirs.
+
+        Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        """
+        self._require_time(bucket, until)
+        poll = _Poll(self.clock)
+        lacking = await self._tell_most(bucket, poll, until)
+        if lacking is not None:
+            raise _too_few("look-up", bucket.name, *lacking)
+        theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
+        return _merged([bucket, self.buckets.get(bucket.name), *theirs])
+
+    async def publish(self, bucket: Bucket, until: float) -> Bucket:
+        """Tell all members the new state of a bucket. Return it merged with those of most members.
+
+        Return when most members of the ring have it on disk, and every other member that is up has
+        it or was reminded to catch up. Raises `QuorumNotMet` at `until`, in seconds of the clock.
+        """
+        bucket = await fit_bucket(self.view.protocol, self.buckets.get(bucket.name), bucket)
+        self._require_time(bucket, until)
+        poll = _Poll(self.clock)
+        lacking = await self._tell_most(bucket, poll, until)
+        if lacking is not None:
+            answered, why = lacking
+            raise _too_few(
+                "change", bucket.name, answered, f"{why}; the change may still take effect"
+            )
+        held = _merged([bucket, *(_state(bucket.name, reply) for reply in poll.answers.values())])
+        await self._leave_behind(poll)
+        return held
+
+    def pass_on(self, op: BucketForward) -> Deferred[PeerReply]:
+        """Tell a member a bucket's state, for another node that cannot reach the member."""
+
+        def late(result: Any, seconds: float) -> Any:
+            raise PeerUnreachable(op.to, f"said nothing for {seconds:g} s")
+
+        told = self.view.replica(op.to).call(BucketMerge((op.bucket,)))
+        return told.addTimeout(READ_S, self.clock, late)
+
+    def ranking(self, name: str) -> list[str]:
+        """Return the members of the ring that vote, in an order that depends on a bucket's name."""
+        ring = self.view.ring
+        return list(map(host_of, ring.ranking(ring.partition(NAMESPACE, name.encode()))))
+
+    def _require_time(self, bucket: Bucket, until: float) -> None:
+        if self._now() >= until:
+            # This process may have been stopped for hours, and the client has given up long ago.
+            why = "this node took too long, so nothing was changed"
+            raise _too_few("change", bucket.name, self._quorums().shortfall(frozenset()), why)
+
+    async def _tell_most(
+        self, bucket: Bucket, poll: _Poll, until: float
+    ) -> tuple[tuple[int, int], str] | None:
+        """Tell all members a state, and wait until most members of the ring have stored it.
+
+        Return None on success. At `until`, return how many members have it, how many are needed,
+        and why the others do not. `poll` gets the answers, also those that come later.
+        """
+        # If this node fails before it has told anybody that a bucket is deleted, the others go on
+        # to use the bucket. So this node stores the deletion last. Otherwise it would delete their
+        # files when it is back. An entry, such as an access key, has no files, so its deletion is
+        # stored first.
+        me, is_last = self.view.name, bucket.deleted and not bucket.is_entry
+
+        def is_met(*more: str) -> bool:
+            return self._quorums().is_met({*poll.answers, *more})
+
+        def is_own_turn() -> bool:
+            is_tried = me in poll.open or me in poll.answers or me in poll.errors
+            return not is_tried and (not is_last or is_met(me))
+
+        while True:
+            if is_own_turn():
+                poll.ask(me, self.view.replica(me).call(BucketMerge((bucket,))))
+            # This process may have been stopped in the loop. Then the client has given up.
+            for name in self._others() if self._now() < until else ():
+                is_told = name in poll.open or name in poll.answers
+                if not is_told and not self._is_gone(name):
+                    pause = RETRY_S if name in poll.errors else 0.0
+                    poll.ask(name, Deferred.fromCoroutine(self._tell(name, bucket, until, pause)))
+            if is_met():
+                await self._keep_here(bucket, poll)
+                return None
+            if self._now() >= until:
+                why = poll.missing_answers() or "the other members are down"
+                return self._quorums().shortfall({*poll.answers, me}), why
+            pause = min(RETRY_S, until - self._now())
+            if poll.open:
+                await poll.wait(pause, lambda: is_met() or is_own_turn())
+            else:  # Nobody is left to ask until a member comes back.
+                await deferLater(self.clock, pause)  # type: ignore[arg-type]
+
+    async def _keep_here(self, bucket: Bucket, poll: _Poll) -> None:
+        """Make sure that this node knows a state that most members have, also if its disk fails."""
+        held = self.buckets.get(bucket.name)
+        if held.merge(bucket) != held:
+            await poll.wait(SILENT_S, lambda: self.view.name not in poll.open)
+            self.buckets.hold([bucket])
+
+    async def _leave_behind(self, poll: _Poll) -> None:
+        """Give the members that lack a state a moment to store it. Remind those that do not."""
+
+        def awaited() -> list[str]:
+            return [n for n in sorted(poll.open) if self.view.is_healthy(n) and n not in refusing]
+
+        refusing = {*poll.errors, self.view.name}
+        await poll.wait(SILENT_S, lambda: not awaited())
+        for name in awaited():
+            self.view.report_request(name, False)
+        lacking = [name for name in self._others() if name not in poll.answers]
+        # If the client leaves, the reminders are cancelled, and that is no error.
+        await DeferredList([self.view.remind(name) for name in lacking], consumeErrors=True)
+
+    async def _tell(self, name: str, bucket: Bucket, until: float, pause: float) -> PeerReply:
+        """Tell one member a state, until the member has it on disk, refuses it, or is down.
+
+        Nothing is sent from `until` on, in seconds of the clock. Every second try goes through
+        another member, because the direct link may be broken. After a failure the caller sets a
+        `pause` in seconds, because a call can fail at once.
+        """
+        tries, patience = 0, FIRST_TRY_S
+        if pause:
+            await deferLater(self.clock, pause)  # type: ignore[arg-type]
+        while True:
+            if self._now() >= until:
+                raise PeerUnreachable(name, "was not told in time", sent=tries > 0)
+            told = self._try_to_tell(name, bucket, tries)
+            try:
+                return await told.addTimeout(patience, self.clock)
+            except StorageFault:
+                raise
+            except (DynamoError, TimeoutError):
+                if self._is_gone(name) or self._now() + RETRY_S >= until:
+                    raise
+            await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
+            tries, patience = tries + 1, patience * 2
+
+    def _others(self) -> list[str]:
+        """Return the other members that may be up, also those that are not in the ring yet."""
+        return [
+            m.name for m in self.view.members() if m.liveness in HERE and m.name != self.view.name
+        ]
+
+    def _try_to_tell(self, name: str, bucket: Bucket, tries: int) -> Deferred[PeerReply]:
+        """Send a state to a member once, directly or through another member."""
+        others = [n for n in self.ranking(bucket.name) if n not in (name, self.view.name)]
+        others = [n for n in others if self.view.is_healthy(n)]
+        if tries % 2 and others:
+            way = others[tries // 2 % len(others)]
+            return self.view.replica(way).call(BucketForward(name, bucket))
+        return self.view.replica(name).call(BucketMerge((bucket,)))
+
+    def _now(self) -> float:
+        return self.clock.seconds()
+
+    def _is_gone(self, name: str) -> bool:
+        return not self.view.is_healthy(name) and not self.view.is_doubtful(name)
+
+    def _members(self, name: str) -> list[str]:
+        """Return the voting members of the ring, and while it changes those of the second ring."""
+        beside = () if self.view.second_ring is None else self.view.second_ring.hosts
+        return list(dict.fromkeys([*self.ranking(name), *beside]))
+
+    def _quorums(self) -> JointQuorum:
+        """Return the quorum that is needed: most hosts of each ring."""
+        rings = [
+            self.view.ring,
+            *([] if self.view.second_ring is None else [self.view.second_ring]),
+        ]
+        groups = [frozenset(ring.hosts) for ring in rings]
+        return JointQuorum(tuple((group, majority(len(group))) for group in groups))
+
+
+def _too_few(what: str, name: str, answered: tuple[int, int], why: str) -> QuorumNotMet:
+    return QuorumNotMet(f"{what} of {describe_name(name)}", *answered, why)
+
+
+def _state(name: str, reply: PeerReply) -> Bucket:
+    """Return a member's state of a bucket, from its reply."""
+    assert isinstance(reply, BucketsReply)
+    return next((state for state in reply.buckets if state.name == name), Bucket(name))
+
+
+def _merged(states: Iterable[Bucket]) -> Bucket:
+    first, *others = states
+    for state in others:
+        first = first.merge(state)
+    return first

@@ -1,0 +1,87 @@
+"""Read repair: update owners that answered a read with an outdated record (Dynamo §5).
+
+The repair starts after the client got its answer, so it does not slow the read down. The number of
+repairs at a time is limited, so that many reads do not cause as many writes. If the limit is
+reached, the record is left to a later read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from dynamo.errors import DynamoError
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.reads import ReplicaAnswers
+from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.peers.transfer import deliver_record
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.wire import peer_messages
+from dynamo.log import make_logger
+
+UNDER_WAY_MAX = 64
+"""Repairs that may be in progress at the same time."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class ReadRepair:
+    """The part of a node that repairs outdated replicas after a read."""
+
+    view: ClusterView
+    preferences: PreferenceCache
+    clock: IReactorTime
+    counted: Callable[[str, str], None]
+    """A function that counts an operation and its outcome in the metrics."""
+    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    _under_way: int = 0
+
+    def repair(
+        self,
+        bucket_id: bytes,
+        key: bytes,
+        answers: ReplicaAnswers,
+        terms: QuorumOptions,
+        since: int,
+    ) -> None:
+        """Send the merge of a read to every owner whose record lacked something.
+
+        `since` is the moment at which the read began, from `GracePeriods.enter`.
+        """
+        record = answers.record
+        if any(version.stripped for version in record.versions):
+            return  # The read did not need the contents, and fetching them would cost too much.
+        owners = self.preferences.preference_list(bucket_id, key, terms.kept, terms.strict).owners
+        merge = peer_messages.Merge(bucket_id, key, record, terms.keeps_latest)
+        for name, known in answers.records.items():
+            if name not in owners or known.has_same_versions(record):
+                continue
+            if self._under_way >= UNDER_WAY_MAX:
+                self.counted("repair", "skipped")
+                continue
+            self._under_way += 1
+            self.grace.enter(since)
+            self.clock.callLater(0, self._send, name, merge, since)  # The client comes first.
+
+    def _send(self, name: str, merge: peer_messages.Merge, since: int) -> None:
+        sent = Deferred.fromCoroutine(deliver_record(self.view, self.view.replica(name), merge))
+        sent.addCallbacks(self._mended, self._failed)
+        sent.addErrback(
+            lambda f: log.failure("A bug in this program stopped a read repair", failure=f)
+        )
+        sent.addBoth(lambda _: self.grace.leave(since))
+
+    def _mended(self, _: None) -> None:
+        self._under_way -= 1
+        self.counted("repair", "ok")
+
+    def _failed(self, failure: Failure) -> None:
+        self._under_way -= 1
+        failure.trap(DynamoError)
+        self.counted("repair", "failed")

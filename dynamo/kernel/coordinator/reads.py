@@ -1,0 +1,424 @@
+"""Reads of one key: ask R replicas, merge their records, and return the merge.
+
+Any node can read any key. If it has a copy itself, it reads that first, because that costs nothing.
+To save traffic, only one replica is asked for a whole record. The others send their versions
+without the file contents. If a replica is late or fails, the next node on the preference list is
+asked as well. If the merge shows a version whose content nobody sent, it is fetched at the end.
+
+While this node's disk is slow, the contents come from the first owner of the key, which may be
+another node. Each node then has to keep only its part of the files in memory. So together they have
+to read far less from their disks.
+
+An answer does not always count towards R. A node may still wait for hints, or may have lost data
+with its disk. Its answer then counts only together with those of the nodes that know what it missed
+(`dynamo.kernel.quorum.counting.ReadTally`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from dynamo.errors import Corrupt, QuorumNotMet
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.record import EMPTY, Record, Version
+from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.ring.preference_list import PreferenceList
+from dynamo.kernel.storage.records.record_reader import BegunRead
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.peer_messages import PeerReply
+from dynamo.log import make_logger
+
+PATIENCE_S = 1.0
+"""Seconds of silence after which an owner counts as down, so that fallbacks count instead."""
+LOOK_S = 2.0
+"""Seconds for which a delete waits to learn what it has to delete."""
+
+log = make_logger()
+
+
+class ReplicaAnswers(msgspec.Struct, frozen=True):
+    """The result of a read."""
+
+    record: Record
+    """The merge of all answers."""
+    replicas: tuple[str, ...]
+    """The nodes whose answers count towards R, in the order of their answers."""
+    records: Mapping[str, Record]
+    """The record that each node sent."""
+    are_equal: bool
+    """True if no node lacks anything that another one has."""
+
+
+@attrs.define(eq=False)
+class ReadCoordinator:
+    """The part of a node that reads keys for its clients."""
+
+    view: ClusterView
+    preferences: PreferenceCache
+    records: RecordStore
+    """This node's own records."""
+    members_awaited: Callable[[bytes, bytes, bool], tuple[str, ...]]
+    """A function that names the members which must answer too before this node's own record counts.
+    Its arguments are the bucket id, the key, and True for a strict quorum
+    (`dynamo.kernel.peers.read_dependencies`)."""
+    clock: IReactorTime
+    counted: Callable[[str, str], None]
+    """A function that counts an operation and its outcome in the metrics."""
+    lateness: TimeoutQueue = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
+
+    async def read(
+        self, bucket_id: bytes, key: bytes, terms: QuorumOptions, full: bool
+    ) -> ReplicaAnswers:
+        """Ask R replicas for a key and merge their records.
+
+        If `full` is true, the versions that a client sees come with their bytes. Raises
+        `QuorumNotMet`.
+        """
+        read = QuorumRead(self, bucket_id, key, terms)
+        await read.start()
+        found = read.result()
+        for version in found.record.versions if full else ():
+            if version.stripped:
+                record = await fetch_contents(
+                    self.view,
+                    self.lateness,
+                    (bucket_id, key),
+                    found.record,
+                    found.records,
+                    terms,
+                    others=read.without_answer(),
+                    wanted=Record.siblings,
+                )
+                are_equal = found.are_equal and record.has_same_versions(found.record)
+                return msgspec.structs.replace(found, record=record, are_equal=are_equal)
+        return found
+
+    async def read_stripped(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:
+        """Ask R replicas for a key and merge their records, without the contents of its versions.
+
+        Raises `QuorumNotMet`.
+        """
+        read = QuorumRead(self, bucket_id, key, terms, with_bytes=False)
+        await read.start()
+        return read.result().record
+
+    async def read_versions(
+        self, bucket_id: bytes, key: bytes, terms: QuorumOptions
+    ) -> ReplicaAnswers:
+        """Ask R replicas for a key, and return the answers of all nodes that answered in time.
+
+        This is for a write that the client repeats. The records have no content. With a strict
+        quorum, raise `QuorumNotMet` if too few answers count.
+        """
+        read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
+        await read.start()
+        return read.result(needs_quorum=terms.strict)
+
+    async def read_shown(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:
+        """Return the versions that a read shows, without content, for a delete without a context.
+
+        The record of a single node is not enough for that, because the node may have missed the
+        last write. If too few nodes answer in time, return `EMPTY`. With a strict quorum, raise
+        `QuorumNotMet` instead.
+        """
+        terms = attrs.evolve(terms, timeout=min(terms.timeout, LOOK_S))
+        read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
+        await read.start()
+        if read.tally.verdict != "won" and not terms.strict:
+            return EMPTY
+        return read.result().record
+
+
+class QuorumRead(Poll[str, PeerReply]):
+    """A read in progress: the nodes to ask, and the answers so far.
+
+    It ends when the answers of R replicas count, or when that can no longer happen. Without
+    `with_bytes`, no replica sends the contents of files. `replaces` is explained at
+    `peer_messages.Read`.
+    """
+
+    def __init__(
+        self,
+        reader: ReadCoordinator,
+        bucket_id: bytes,
+        key: bytes,
+        terms: QuorumOptions,
+        *,
+        with_bytes: bool = True,
+        replaces: bool = False,
+    ) -> None:
+        Poll.__init__(self, reader.clock, reader.lateness)
+        self._reader, self._place = reader, (bucket_id, key)
+        self._terms, self._replaces = terms, replaces
+        preference = reader.preferences.preference_list(bucket_id, key, terms.n, terms.strict)
+        self._order = names = self._cheapest_first(preference)
+        self._gone: list[str] = []
+        """Owners that seem to be down. They are asked last: a late answer is better than none."""
+        fallbacks, self._at_once = NOBODY, terms.r
+        if not preference.all_healthy:
+            is_healthy = reader.view.is_healthy
+            fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
+            # Healthy owners first, fallbacks last. Equal nodes stay in their order.
+            names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
+            self._gone = [owner for owner in preference.owners if owner not in names]
+            if sum(name not in fallbacks and is_healthy(name) for name in names) < terms.r:
+                self._at_once = max(len(names), terms.r)
+        self._all = (*names, *self._gone)
+        self._have_bytes = not with_bytes
+        """True if no further replica has to send the contents."""
+        self._begun: BegunRead | None = None
+        """The read of this node's own copy while its disk is at work."""
+        self._verdict: Verdict = "pending"
+        self.tally = ReadTally(
+            terms.r,
+            open=self.open,
+            spare=len(self._all),
+            unasked=len(names),
+            fallbacks=fallbacks,
+            gone=frozenset(self._gone) if self._gone else NOBODY,
+        )
+
+    def _cheapest_first(self, preference: PreferenceList) -> list[str]:
+        """Return the targets in the order of what it costs to ask them.
+
+        This node's own record costs nothing, unless it counts only together with others. A request
+        that joins a waiting batch costs little. Nodes whose copies do not stay come last, because
+        they may lack the file (`QuorumOptions.kept`).
+        """
+        view, terms, costs = self._reader.view, self._terms, {}
+        for name in preference.names_in_ring:
+            if name in preference.owners[terms.kept :]:
+                costs[name] = 4
+            elif name == view.name:
+                costs[name] = 3 if self._members_awaited() else 0
+            else:
+                costs[name] = 2 - view.replica(name).is_batching
+        if costs and terms.r > 1 and self._reader.records.preloader.is_needed:
+            costs[preference.names_in_ring[0]] = 0  # The node that is asked first sends the bytes.
+        return sorted(costs, key=costs.__getitem__)
+
+    def start(self) -> Deferred[None]:
+        """Ask the first replicas, and `wait` for them."""
+        for _ in range(self._at_once):
+            self.ask_next()
+        return self.wait(self._terms.timeout)
+
+    def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
+        """Return what the read has found. Raises `QuorumNotMet` if too few answers count."""
+        tally = self.tally
+        counted = tally.counted()
+        if needs_quorum and self._verdict != "won":
+            raise QuorumNotMet("read", len(counted), tally.needed, tally.fault_summary())
+        record, are_equal = tally.merged(self._terms.keeps_latest), True
+        for known in tally.records.values():
+            are_equal = are_equal and (known is record or known.has_same_versions(record))
+        return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
+
+    def without_answer(self) -> list[str]:
+        """Return the nodes that may have a copy, and have not sent one."""
+        return [name for name in self._all if name not in self.tally.records]
+
+    def _ask_aside(self, awaiting: tuple[str, ...]) -> None:
+        """Ask nodes outside the preference list that keep hints for a replica.
+
+        They are asked even if this node believes they are down, because the replica may know
+        better.
+        """
+        view = self._reader.view
+        for name in awaiting:
+            if name not in self._all and name not in self.tally.aside:
+                self.tally.aside.add(name)
+                if name == view.name:
+                    self._ask_here(name)
+                else:
+                    self._ask(name)
+
+    def ask_next(self) -> bool:
+        """Ask one more node. Return False if there is none left.
+
+        A node goes first if an earlier answer counts only together with its answer.
+        """
+        order = self._order or self._gone
+        if not order:
+            return False
+        name, awaiting = order[0], self.tally.awaiting.values()
+        if any(awaiting):
+            awaited = {a for names in awaiting for a in names}
+            name = next((n for n in order if n in awaited), name)
+        order.remove(name)
+        self.tally.unasked = len(self._order)
+        self.tally.spare = len(self._order) + len(self._gone)
+        view = self._reader.view
+        if name == view.name:
+            self._ask_here(name)
+        else:
+            self._ask(name)
+        return True
+
+    def _ask(self, name: str) -> None:
+        # Only the first replica is asked for the bytes, the others only for their versions.
+        full, self._have_bytes = not self._have_bytes, True
+        read = peer_messages.Read(*self._place, full, self._terms.strict, self._replaces)
+        self.ask(name, self._reader.view.replica(name).call(read))
+
+    def _ask_here(self, name: str) -> None:
+        """Read this node's own record. If the disk is slow, another thread reads it first.
+
+        If other nodes have to answer too, a fast disk reads the body until then.
+        """
+        full, records = not self._have_bytes, self._reader.records
+        if full and self._terms.r > 1 and not self._replaces:
+            begun = records.begin_read(*self._place)
+            # If this copy counts only together with others, they have to be asked at once.
+            if begun is not None and not self._members_awaited():
+                self._begun, self._have_bytes = begun, True
+                self.open.add(name)
+                return
+        self._read_here(name, full)
+
+    def _finish_begun(self) -> None:
+        """Use this node's own copy, whose body the disk was reading meanwhile."""
+        begun, self._begun = self._begun, None
+        if begun is None:
+            return
+        name = self._reader.view.name
+        try:
+            record = begun.finish()
+        except Corrupt:
+            # An ordinary read finds what has replaced the body, or reports the damage.
+            self._read_here(name, True)
+        else:
+            self._have_bytes = bool(record.versions)
+            self.tally.add_answer(name, record)
+
+    def _read_here(self, name: str, full: bool) -> None:
+        try:
+            found = self._reader.records.fetch(*self._place, whole=full, replaces=self._replaces)
+        except Corrupt as error:
+            self._own_is_corrupt(str(error), name, full)
+            return
+        if isinstance(found, Record):
+            self._take_own(found, name, full)
+            return
+        self._have_bytes = True
+        self.open.add(name)
+        found.addBoth(self._loaded, name, full).addErrback(_not_loaded)
+
+    def _loaded(self, found: Record | Failure, name: str, full: bool) -> None:
+        if isinstance(found, Failure):
+            found.trap(Corrupt)
+        if self.is_over:
+            return
+        if isinstance(found, Failure):
+            self._own_is_corrupt(str(found.value), name, full)
+        else:
+            self._take_own(found, name, full)
+        self.go_on()
+
+    def _own_is_corrupt(self, why: str, name: str, full: bool) -> None:
+        self.tally.add_fault(name, why)
+        self._have_bytes = self._have_bytes and not full
+        if name not in self.tally.aside:
+            self.ask_next()
+
+    def _take_own(self, record: Record, name: str, full: bool) -> None:
+        if full:
+            self._have_bytes = bool(record.versions)
+        awaiting = self._members_awaited()
+        self.tally.add_answer(name, record, awaiting)
+        if awaiting:
+            self._ask_aside(awaiting)
+
+    def _members_awaited(self) -> tuple[str, ...]:
+        return self._reader.members_awaited(*self._place, self._terms.strict)
+
+    def note_answer(self, name: str, answer: PeerReply) -> None:
+        assert isinstance(answer, peer_messages.ReadReply)
+        if self._begun is not None:
+            self._finish_begun()
+        self._reader.counted("read", "ok")
+        self.tally.add_answer(name, answer.record, answer.awaiting)
+        if answer.awaiting and not self.is_over:
+            self._ask_aside(answer.awaiting)
+
+    def note_error(self, name: str, error: BaseException) -> None:
+        self._finish_begun()
+        self._reader.counted("read", "failed")
+        self.tally.add_fault(name, str(error))
+        Poll.note_error(self, name, error)
+
+    def finish(self) -> None:
+        self._finish_begun()  # The time may be up before any other node has answered.
+
+    def note_silence(self, left_s: float) -> float:
+        self._finish_begun()
+        if self.is_enough():
+            return ASK_NEXT_AFTER_S
+        self._reader.counted("read", "late")
+        self.tally.patient = left_s > self._terms.timeout - PATIENCE_S
+        return Poll.note_silence(self, left_s)
+
+    def is_enough(self) -> bool:
+        self._verdict = self.tally.verdict
+        return self._verdict != "pending"
+
+
+def _not_loaded(failure: Failure) -> None:
+    log.failure(
+        "A bug in this program stopped the read of this node's own copy. The read may fail with a "
+        "time-out",
+        failure=failure,
+    )
+
+
+async def fetch_contents(
+    view: ClusterView,
+    pace: TimeoutQueue,
+    place: tuple[bytes, bytes],
+    record: Record,
+    copies: Mapping[str, Record],
+    terms: QuorumOptions,
+    *,
+    others: Sequence[str] = (),
+    wanted: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
+) -> Record:
+    """Return the record with the content of its `wanted` versions. Raises `QuorumNotMet`.
+
+    It is the merge of `copies`. The nodes in `others` have sent none, and are asked last. If a
+    version was replaced since, the newer one takes its place.
+    """
+
+    def ask(name: str) -> Deferred[PeerReply]:
+        return view.replica(name).call(peer_messages.Read(*place, True))
+
+    names, until = [*copies, *others], pace.clock.seconds() + terms.timeout
+    while lacking := {v.id for v in wanted(record) if v.stripped}:
+        names = [n for n in names if n not in copies or _has_any(copies[n], lacking)]
+        inquiry = Inquiry(ask, names, 1, pace)
+        await inquiry.start(until - pace.clock.seconds())
+        if not inquiry.answers:
+            why = str(inquiry.error or "no replica could send the file's bytes")
+            raise QuorumNotMet("read", 0, 1, why)
+        for name, reply in inquiry.answers.items():
+            assert isinstance(reply, peer_messages.ReadReply)
+            names.remove(name)
+            record = record.merge(reply.record, latest=terms.keeps_latest)
+    return record.newest() if terms.keeps_latest else record
+
+
+def _has_any(record: Record, ids: set[str]) -> bool:
+    return any(version.id in ids for version in record.versions)

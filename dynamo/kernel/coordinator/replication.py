@@ -1,0 +1,353 @@
+"""Sending one record to all its replicas.
+
+Every node on the preference list gets the record at once. If an owner fails or is late, a fallback
+gets the record too, with a hint for the owner (Dynamo §4.6). If no fallback is left, a node that
+has the record keeps the hint.
+
+The client is answered after W acknowledgements, but the work goes on. In the end every owner has
+the record, or another node has a hint for it. While the ring changes, all this happens for both
+rings, and each of them needs W acknowledgements (`dynamo.kernel.ring.layout.layout`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Any
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from dynamo.errors import DynamoError, MissingChunks, PeerUnreachable, QuorumNotMet, StorageFull
+from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.record import EMPTY, Context, Record
+from dynamo.kernel.peers.transfer import deliver_record, tell_until_heard
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.counting import WriteTally
+from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.ring.preference_list import PreferenceList, Target
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.peer_messages import Merge, MergeReply, PeerReply
+from dynamo.log import make_logger
+
+FALLBACK_AFTER_S = 0.3
+"""Seconds of silence after which a fallback gets the record too."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class ReplicationContext:
+    """The parts of this node that a `ReplicaFanOut` uses."""
+
+    view: ClusterView
+    records: RecordStore
+    clock: IReactorTime
+    counted: Callable[[str, str], None]
+    """A function that counts an operation and its outcome in the metrics."""
+    grace: GracePeriods
+    """The requests in progress. Previous owners keep data that one of them may still need."""
+    lateness: TimeoutQueue = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.lateness = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
+
+
+class RingWrite:
+    """The part of a write that concerns one ring, and that needs `w` acknowledgements."""
+
+    def __init__(self, preference: PreferenceList, w: int) -> None:
+        self.preference = preference
+        self.more_fallbacks = list(preference.more_fallbacks)
+        """Healthy nodes that can still be asked in place of an owner."""
+        self.tally = WriteTally(min(w, len(preference.owners)), spare=len(self.more_fallbacks))
+        self.hinted: set[str] = set()
+        """Owners for which another node keeps a hint, or has been asked to."""
+        self.replaced_by: dict[str, str] = {}
+        """The fallback that was asked last in place of each absent owner."""
+        for target in () if preference.all_healthy else preference.targets:
+            if target.fallback_for:
+                self.replace(target.fallback_for, target.name)
+
+    def replace(self, owner: str, fallback: str) -> None:
+        """Count the fallback's answer as that of an absent owner."""
+        self.replaced_by[owner] = fallback
+        self.tally.fallback_for[fallback] = owner
+
+    def take_fallback(self, owner: str) -> Target:
+        """Return the next fallback, which is now asked in place of `owner`."""
+        fallback = self.more_fallbacks.pop(0)
+        self.tally.spare = len(self.more_fallbacks)
+        self.replace(owner, fallback)
+        self.tally.add_question(fallback)
+        return Target(fallback, owner)
+
+
+class ReplicaFanOut(Poll[Target, PeerReply]):
+    """A record on its way to all replicas. `place` has its bucket id and its key.
+
+    `answered` fires when each ring has W acknowledgements. It fails at the time-out, or earlier if
+    too few nodes can still acknowledge. To cancel it does not stop the work.
+
+    `since` is the moment of `GracePeriods` at which the request began. The request counts as in
+    progress from now on, until all nodes have answered. So call `start` or `give_up`.
+    """
+
+    def __init__(
+        self,
+        replication: ReplicationContext,
+        place: tuple[bytes, bytes],
+        terms: QuorumOptions,
+        preference: PreferenceList,
+        since: int,
+    ) -> None:
+        Poll.__init__(self, replication.clock, replication.lateness)
+        self._replication, self._place, self._terms = replication, place, terms
+        self._since = replication.grace.enter(since)
+        self._rings = [RingWrite(preference, terms.w)]
+        if preference.second_ring is not None:
+            self._rings.append(RingWrite(preference.second_ring, terms.w))
+        self._counted_by: dict[Target, list[RingWrite]] = {}
+        """The rings that count the answer of each target."""
+        self._unhinted: list[str] = []
+        """Owners that need a hint as soon as any node has the record."""
+        self._is_stored = self._was_late = False
+        self.record: Record | None = None
+        """The record, once it is being sent."""
+        self.acks: dict[str, Context] = {}
+        """The nodes that acknowledged, in that order, each with its context for the key."""
+        self.answered: Deferred[None] = Deferred()
+
+    def start(self, record: Record, is_stored: bool = False) -> None:
+        """Send the record to all targets. If it `is_stored`, this node has it on disk already, with
+        the hints for absent owners."""
+        self.record, self._is_stored = record, is_stored
+        self._merge = Merge(*self._place, record, self._terms.keeps_latest)
+        me = self._replication.view.name if is_stored else ""
+        if me:
+            self.acks[me] = record.context
+        for ring in self._rings:
+            if me and (ring is self._rings[0] or me in ring.preference.names_in_ring):
+                ring.tally.add_ack(me, record.context)
+            for target in ring.preference.targets:
+                if target.name != me:
+                    ring.tally.open.add(target.name)
+                    self._counted_by.setdefault(target, []).append(ring)
+        if len(self._rings) > 1:
+            self._give_each_node_one_role()
+        for target in list(self._counted_by):
+            self._send(target)
+        for ring in () if me else self._rings:
+            for owner in ring.preference.missed:
+                self._keep_hint(owner)
+        self._answer_if_decided()
+        self.begin()
+
+    def give_up(self, failure: Failure) -> None:
+        """End the write with an error, because there is no record to send."""
+        if not self.answered.called:
+            self.answered.errback(failure)
+        if not self.open:
+            self.finish()
+
+    def _give_each_node_one_role(self) -> None:
+        """Ask a node only once that is a target in both rings, in different roles.
+
+        If it owns the key in one of them, it stores the record as an owner. Another node then keeps
+        the hint.
+        """
+        roles: dict[str, Target] = {}
+        for target in sorted(self._counted_by, key=lambda each: bool(each.fallback_for)):
+            first = roles.setdefault(target.name, target)
+            if first != target:
+                self._counted_by[first] += self._counted_by.pop(target)
+                self._keep_hint(target.fallback_for)
+
+    def _send(self, target: Target) -> None:
+        merge = self._merge
+        if target.fallback_for:
+            merge = msgspec.structs.replace(merge, hint_for=target.fallback_for)
+        sent = self._replication.view.replica(target.name).call(merge)
+        for version in merge.record.versions:
+            if version.chunks:
+                sent.addErrback(self._supply_chunks, target, merge)
+                break
+        self.ask(target, sent)
+
+    def _supply_chunks(self, failure: Failure, target: Target, merge: Merge) -> Any:
+        """Send the record again, together with the chunks that the target lacks.
+
+        The ring may have changed since the chunks were sent, and added this target. In a single
+        ring, only a target that the write cannot do without gets them now. It may have been
+        restarted during a long upload, or an earlier try of the request had other chunks.
+        """
+        failure.trap(MissingChunks)
+        if len(self._rings) == 1 and not self._rings[0].tally.depends_on(target.name):
+            return failure
+        view = self._replication.view
+        supplied = Deferred.fromCoroutine(deliver_record(view, view.replica(target.name), merge))
+        return supplied.addCallback(lambda known: MergeReply(dict(known)))
+
+    def note_answer(self, name: Target, answer: PeerReply) -> None:
+        assert isinstance(answer, MergeReply)
+        context, rings = self._merge.record.context, self._counted_by.pop(name)
+        if answer.context != context and not _covers(answer.context, context):
+            self._refused_as_deleted(name, rings)
+            return
+        self._replication.counted("write", "ok")
+        self.acks[name.name] = answer.context
+        for ring in rings:
+            if name.fallback_for:
+                ring.hinted.add(name.fallback_for)
+            ring.tally.add_ack(name.name, answer.context)
+        while self._unhinted:
+            self._keep_hint(self._unhinted.pop())
+        if not self.answered.called:
+            self._answer_if_decided()
+
+    def _refused_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
+        """End the write because a replica knows that the bucket was deleted, and stores nothing.
+
+        This node has not heard of that yet. The bucket may also have been made again since.
+        """
+        why = "the bucket was deleted, and possibly made again"
+        for ring in rings:
+            ring.tally.add_fault(target.name, why)
+        if self.answered.called:
+            # The client may know that the file is stored. It may belong to the new bucket, which
+            # the hint says (`dynamo.kernel.model.isolated_writes`).
+            self._keep_hint(target.fallback_for or target.name)
+        else:
+            self.answered.errback(QuorumNotMet("write", 0, self._terms.w, why))
+
+    def note_error(self, name: Target, error: BaseException) -> None:
+        self._replication.counted("write", "failed")
+        self.errors[name] = error
+        for ring in self._counted_by.pop(name):
+            ring.tally.add_fault(name.name, str(error))
+            self._stand_in_for(name.fallback_for or name.name, ring)
+        self._answer_if_decided()
+
+    def note_silence(self, left_s: float) -> float:
+        """Give each silent owner a fallback. The second time, the client's time is over."""
+        if self._was_late:
+            self._answer_if_decided(is_late=True)
+            return inf
+        self._was_late = True
+        for ring in self._rings:
+            for target in ring.preference.targets:
+                if target.name in ring.tally.open and not target.fallback_for:
+                    self._replication.counted("write", "late")
+                    self._stand_in_for(target.name, ring, is_late=True)
+        return inf if self.answered.called else max(self._terms.timeout - FALLBACK_AFTER_S, 0)
+
+    def finish(self) -> None:
+        if not self.answered.called:
+            self._answer_if_decided(is_late=True)
+        if self._unhinted:
+            # No node has acknowledged. But one that was silent may have stored the record.
+            silent = [
+                target.name
+                for target, error in self.errors.items()
+                if isinstance(error, PeerUnreachable) and error.sent
+            ]
+            self._ask_for_hints_later(silent, self._unhinted)
+        self._replication.grace.leave(self._since)
+
+    def _stand_in_for(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
+        """Have another node keep the record or a hint for an owner that did not take the record.
+
+        If a fallback was asked already, its answer is awaited, unless that `is_late` too.
+        """
+        if owner in ring.hinted:
+            return
+        if ring.replaced_by.get(owner) in ring.tally.open and not is_late:
+            return
+        if ring.more_fallbacks and not self._terms.strict:
+            fallback = ring.take_fallback(owner)
+            self._counted_by.setdefault(fallback, []).append(ring)
+            if fallback not in self.open:  # The other ring may have chosen the same one.
+                self._send(fallback)
+            return
+        ring.hinted.add(owner)
+        self._keep_hint(owner)
+
+    def _keep_hint(self, owner: str) -> None:
+        """Have a node that holds the record keep a hint for `owner`.
+
+        This is the present node if it has the record, else the first one that acknowledges.
+        """
+        replication = self._replication
+        if self._is_stored:
+            replication.records.store_hint(owner, *self._place).addErrback(_not_hinted, owner)
+        elif not self.acks:
+            self._unhinted.append(owner)
+        elif owner not in self.acks:
+            replication.grace.enter(self._since)
+            asked = Deferred.fromCoroutine(self._ask_for_hint(owner))
+            asked.addErrback(_not_hinted, owner)
+            asked.addBoth(lambda _: replication.grace.leave(self._since))
+
+    async def _ask_for_hint(self, owner: str) -> None:
+        """Ask the nodes that acknowledged, one after the other, until one keeps the hint."""
+        merge, error = msgspec.structs.replace(self._merge, hint_for=owner), None
+        for name in list(self.acks):
+            try:
+                await self._replication.view.replica(name).call(merge)
+                return
+            except DynamoError as failed:
+                error = failed
+        if not isinstance(error, PeerUnreachable):
+            raise error or QuorumNotMet("hint", 0, 1)
+        self._ask_for_hints_later(self.acks, [owner])
+
+    def _ask_for_hints_later(self, names: Iterable[str], owners: list[str]) -> None:
+        """Have nodes that are out of reach now keep hints for the `owners`.
+
+        The request has no record. So it may come late, and a write that got nowhere stays undone.
+        """
+        view, clock = self._replication.view, self._replication.clock
+        for name in dict.fromkeys(names):
+            for owner in dict.fromkeys(owners):
+                if owner != name:
+                    merge = msgspec.structs.replace(self._merge, record=EMPTY, hint_for=owner)
+                    tell_until_heard(view.replica(name), merge, clock)
+
+    def _answer_if_decided(self, *, is_late: bool = False) -> None:
+        """Fire `answered` if the write has succeeded, can no longer succeed, or `is_late`."""
+        if self.answered.called:
+            return
+        is_won = True
+        for ring in self._rings:
+            verdict = ring.tally.verdict
+            if verdict == "lost" or (is_late and verdict == "pending"):
+                self.answered.errback(self._error_of(ring.tally))
+                return
+            is_won = is_won and verdict == "won"
+        if is_won:
+            self.answered.callback(None)
+
+    def _error_of(self, tally: WriteTally) -> DynamoError:
+        """Return the error for the client, from a ring that did not get its acknowledgements."""
+        if any(isinstance(error, StorageFull) for error in self.errors.values()):
+            return StorageFull(f"Too few nodes have room for this write ({tally.fault_summary()}).")
+        return QuorumNotMet("write", len(tally.acks), tally.needed, tally.fault_summary())
+
+
+def _covers(context: Context, other: Context) -> bool:
+    """Return True if a context has everything that the other one has."""
+    return all(context.get(actor, 0) >= n for actor, n in other.items())
+
+
+def _not_hinted(failure: Failure, owner: str) -> None:
+    log.error(
+        "{owner} missed a write, and no node could store a hint for it: {why}. Anti-entropy will "
+        "copy the write to {owner} later.",
+        owner=owner,
+        why=failure.getErrorMessage(),
+    )

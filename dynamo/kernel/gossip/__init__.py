@@ -1,0 +1,1 @@
+"""Gossip over UDP, by which members find each other and detect failures."""

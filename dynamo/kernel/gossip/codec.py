@@ -1,0 +1,214 @@
+"""The format of gossip datagrams, which have at most 1400 bytes.
+
+    without a secret    0x01  crc32(4)   cluster(4)  message
+    with a secret       0x81  nonce(12)  ChaCha20-Poly1305(cluster(4)  message)  tag(16)
+
+The first byte is the format version. Its high bit is set if the rest is encrypted. `cluster` is a
+hash of the cluster's name, so that a node ignores datagrams of other clusters. With a secret, the
+version byte and the whole name are authenticated too. The checksum detects damage, but not an
+attack. The message is a type from `dynamo.kernel.gossip.swim.messages` in msgpack.
+
+There may be several secrets. The first one encrypts, and all of them decrypt, so that a secret can
+be changed one node at a time. A node with a secret accepts only encrypted datagrams, except while
+the cluster is being given its first secret.
+
+An attacker who sends an old datagram again does no harm. News is ordered by incarnation, and each
+answer is accepted only once, by its number.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from collections.abc import Callable, Sequence
+from typing import Literal
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
+from dynamo.kernel.gossip.swim.member import (
+    MemberId,
+    MemberRecord,
+    is_address,
+    is_name,
+    validation_error,
+)
+from dynamo.kernel.gossip.swim.messages import (
+    DATAGRAM_BYTES_MAX,
+    GossipMessage,
+    Message,
+    Ping,
+    PingRequest,
+    State,
+)
+
+VERSION = 1
+SEALED = 0x80
+CLUSTER_BYTES = 4
+CRC_BYTES = 4
+NONCE_BYTES = 12
+TAG_BYTES = 16
+NUMBER_MAX = 2**32 - 1
+
+STATE_BYTES_MAX = 8 * 2**20
+"""Largest full state in an exchange. This is enough for more than 10,000 members."""
+
+Reason = Literal[
+    "empty",
+    "too_long",
+    "version",
+    "not_sealed",
+    "sealed",
+    "truncated",
+    "checksum",
+    "key",
+    "other_cluster",
+    "malformed",
+    "bad_member",
+]
+"""The reasons for which a datagram is dropped. The metrics use these as labels."""
+
+
+class BadDatagram(Exception):
+    """The bytes are not a valid message for this node."""
+
+    def __init__(self, reason: Reason) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        """The label under which metrics count the datagram."""
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Message).decode
+_decode_state = msgspec.msgpack.Decoder(State).decode
+
+
+def key_of(secret: str) -> bytes:
+    """Return the 32-byte key for a secret from the configuration."""
+    return hashlib.blake2b(secret.encode(), digest_size=32, person=b"dynamo-gossip").digest()
+
+
+class GossipCodec:
+    """Encodes and decodes the datagrams of one cluster.
+
+    `secrets` may be empty. The first one encrypts. `nonce` returns 12 random bytes that never
+    repeat, such as `os.urandom(12)`. It is needed only with a secret.
+    """
+
+    def __init__(
+        self,
+        cluster: str,
+        secrets: Sequence[str] = (),
+        nonce: Callable[[], bytes] | None = None,
+        *,
+        sends_open: bool = False,
+        accepts_open: bool = False,
+    ) -> None:
+        """`sends_open` and `accepts_open` are for a cluster that is being given a secret."""
+        assert nonce is not None or not secrets, "sealing needs a source of nonces"
+        self._name = cluster.encode()
+        self._cluster = hashlib.blake2b(self._name, digest_size=CLUSTER_BYTES).digest()
+        self._ciphers = [ChaCha20Poly1305(key_of(secret)) for secret in secrets]
+        self._nonce = nonce
+        self._seals = bool(secrets) and not sends_open
+        self._accepts_open = accepts_open or not secrets
+        # The cipher authenticates these bytes, although the name is not sent.
+        self._sealed_as = bytes([VERSION | SEALED]) + self._name
+
+    def encode(self, message: Message) -> bytes:
+        """Return the message as a datagram of at most `DATAGRAM_BYTES_MAX` bytes."""
+        inner = self._cluster + _encode(message)
+        if self._seals and self._nonce is not None:
+            nonce = self._nonce()
+            sealed = self._ciphers[0].encrypt(nonce, inner, self._sealed_as)
+            data = bytes([VERSION | SEALED]) + nonce + sealed
+        else:
+            data = bytes([VERSION]) + zlib.crc32(inner).to_bytes(CRC_BYTES) + inner
+        assert len(data) <= DATAGRAM_BYTES_MAX, "a message leaves room for its envelope"
+        return data
+
+    def decode(self, data: bytes) -> Message:
+        """Return the message in a datagram. Raises only `BadDatagram`."""
+        if not data:
+            raise BadDatagram("empty")
+        if len(data) > DATAGRAM_BYTES_MAX:
+            raise BadDatagram("too_long")
+        if data[0] & ~SEALED != VERSION:
+            raise BadDatagram("version")
+        inner = self._unseal(data) if data[0] & SEALED else self._uncheck(data)
+        if inner[:CLUSTER_BYTES] != self._cluster:
+            raise BadDatagram("other_cluster")
+        try:
+            message: Message = _decode(inner[CLUSTER_BYTES:])
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise BadDatagram("malformed") from error
+        _check(message)
+        return message
+
+    def _unseal(self, data: bytes) -> bytes:
+        if not self._ciphers:
+            raise BadDatagram("sealed")
+        if len(data) < 1 + NONCE_BYTES + TAG_BYTES + CLUSTER_BYTES:
+            raise BadDatagram("truncated")
+        nonce, sealed = data[1 : 1 + NONCE_BYTES], data[1 + NONCE_BYTES :]
+        for cipher in self._ciphers:
+            try:
+                return cipher.decrypt(nonce, sealed, self._sealed_as)
+            except InvalidTag:
+                continue
+        raise BadDatagram("key")
+
+    def _uncheck(self, data: bytes) -> bytes:
+        if not self._accepts_open:
+            raise BadDatagram("not_sealed")
+        if len(data) < 1 + CRC_BYTES + CLUSTER_BYTES:
+            raise BadDatagram("truncated")
+        inner = data[1 + CRC_BYTES :]
+        if zlib.crc32(inner).to_bytes(CRC_BYTES) != data[1 : 1 + CRC_BYTES]:
+            raise BadDatagram("checksum")
+        return inner
+
+
+def encode_state(state: State) -> bytes:
+    """Return a full state as the body of a peer HTTP request, which authenticates it."""
+    return bytes([VERSION]) + _encode(state)
+
+
+def decode_state(data: bytes, cluster: str) -> State:
+    """Return the state in a body from this cluster. Raises only `BadDatagram`."""
+    if not data:
+        raise BadDatagram("empty")
+    if len(data) > STATE_BYTES_MAX:
+        raise BadDatagram("too_long")
+    if data[0] != VERSION:
+        raise BadDatagram("version")
+    try:
+        state = _decode_state(data[1:])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise BadDatagram("malformed") from error
+    if state.cluster != cluster:
+        raise BadDatagram("other_cluster")
+    _check_origin(state.origin)
+    if any(validation_error(member) for member in state.members):
+        raise BadDatagram("bad_member")
+    return state
+
+
+def _check(message: Message) -> None:
+    """Refuse messages with invalid or overlong parts, because this node would pass them on."""
+    _check_origin(message.origin)
+    for update in message.updates:
+        if validation_error(update.member) or not is_name(update.source):
+            raise BadDatagram("bad_member")
+    if not isinstance(message, GossipMessage) and not 0 <= message.number <= NUMBER_MAX:
+        raise BadDatagram("malformed")
+    if isinstance(message, Ping | PingRequest) and not is_name(message.target):
+        raise BadDatagram("malformed")
+    if isinstance(message, PingRequest) and not is_address(message.address):
+        raise BadDatagram("malformed")
+
+
+def _check_origin(origin: MemberId) -> None:
+    if validation_error(MemberRecord(origin.name, origin.identity, "?", origin.incarnation)):
+        raise BadDatagram("bad_member")

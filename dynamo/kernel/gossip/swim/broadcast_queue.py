@@ -1,0 +1,109 @@
+"""The queue of updates that this node still has to gossip (SWIM §4.1).
+
+The queue holds one update for each member, and a newer one replaces it. The update that was sent
+least often goes first. Among equals the largest that still fits goes first, then the newest. An
+update that was sent `limit` times is dropped.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+
+from dynamo.kernel.gossip.swim.member import Update
+from dynamo.kernel.gossip.swim.messages import size
+
+QUEUE_MAX = 4096
+"""Number of updates held at most. If there are more, those sent most often are dropped. The
+members that miss them get the same records by a full exchange."""
+
+MISFITS_MAX = 8
+"""Number of updates that may fail to fit before the packet counts as full."""
+
+_Key = tuple[bool, int, int, int, str]
+"""The priority of an update. The lowest is sent first. Its parts are: False for urgent updates,
+the number of times sent, the negative size, the negative serial number, and the member's name."""
+
+
+def retransmit_limit(multiplier: int, members: int) -> int:
+    """Return how often each member sends an update: multiplier * ceil(log10(n + 1))."""
+    return multiplier * math.ceil(math.log10(members + 1))
+
+
+class BroadcastQueue:
+    """The updates that wait to be sent, at most one for each member."""
+
+    def __init__(self, limit: int = QUEUE_MAX) -> None:
+        self._limit = limit
+        self._items: dict[str, tuple[_Key, Update]] = {}
+        self._heap: list[_Key] = []
+        self._count = 0
+        self.dropped = 0
+        """Number of updates that were dropped because the queue was full."""
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._items
+
+    def add(self, update: Update, *, first: bool = False) -> None:
+        """Queue an update about a member, in place of an older one. `first` puts it before all
+        others, however often it has been sent."""
+        name = update.member.name
+        if name not in self._items and len(self._items) >= self._limit:
+            self._drop_some()
+        self._count += 1
+        self._put((not first, 0, -size(update), -self._count, name), update)
+
+    def forget(self, name: str) -> None:
+        """Drop the update about a member."""
+        self._items.pop(name, None)
+
+    def clear(self) -> None:
+        """Drop all updates."""
+        self._items.clear()
+        self._heap.clear()
+
+    def take(self, room: int, limit: int) -> list[Update]:
+        """Return the next updates that fit into `room` bytes, and count each as sent once more."""
+        taken: list[tuple[_Key, Update]] = []
+        misfits: list[_Key] = []
+        while self._heap and len(misfits) < MISFITS_MAX:
+            key = heapq.heappop(self._heap)
+            held = self._items.get(key[4])
+            # `add` and `forget` leave outdated keys in the heap. They are dropped here.
+            if held is None or held[0] != key:
+                continue
+            if -key[2] > room:
+                misfits.append(key)
+                continue
+            room += key[2]
+            taken.append(held)
+        for key in misfits:
+            heapq.heappush(self._heap, key)
+        for key, update in taken:
+            self._sent(key, update, limit)
+        return [update for _, update in taken]
+
+    def _sent(self, key: _Key, update: Update, limit: int) -> None:
+        later, sent, negative_size, negative_serial, name = key
+        if sent + 1 >= limit:
+            del self._items[name]
+        else:
+            self._put((later, sent + 1, negative_size, negative_serial, name), update)
+
+    def _put(self, key: _Key, update: Update) -> None:
+        self._items[key[4]] = (key, update)
+        heapq.heappush(self._heap, key)
+        if len(self._heap) > 2 * len(self._items) + 64:
+            self._heap = sorted(held for held, _ in self._items.values())
+
+    def _drop_some(self) -> None:
+        """Drop a sixteenth of the queue. All updates must be sorted to find the worst, so it pays
+        to drop several at once."""
+        worst = sorted(self._items.values(), key=lambda item: item[0][:2])
+        count = max(1, self._limit // 16)
+        for key, _ in worst[-count:]:
+            del self._items[key[4]]
+        self.dropped += count

@@ -1,0 +1,342 @@
+"""The search for the cluster at a start, and later for members that were lost.
+
+A node that starts asks its seeds, and the members known from its disk, for a full exchange until
+one of them answers. Later it exchanges the full state with a random member now and then, which
+repairs what gossip missed. It also keeps trying to reach a lost member or a silent seed, at a low
+rate and without end. So the two sides of a network partition find each other again, however long
+it lasted.
+
+A lost member is dead or was stopped. A stopped member may come back with an empty disk while all
+its seeds are down. Then it cannot find the cluster, so the cluster has to find it.
+
+The further processes of a host have only its first member as their seed. They wait until that one
+invites them (`MemberRecord.invited`). So they never take each other for the cluster, and members of
+an earlier release never see them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from dynamo.kernel.gossip.swim.dissemination import Disseminator
+from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice
+from dynamo.kernel.gossip.swim.introductions import Introductions
+from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
+from dynamo.kernel.gossip.swim.member import (
+    Liveness,
+    MemberId,
+    MemberRecord,
+    Update,
+    validation_error,
+)
+from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.messages import State
+from dynamo.kernel.gossip.swim.probing import Prober
+from dynamo.kernel.gossip.swim.refutation import Refutation
+from dynamo.kernel.gossip.swim.state import MachineState
+from dynamo.kernel.hosts import host_of, index_of, is_first
+
+SEEK = ("seek", "")
+EXCHANGE = ("exchange", "")
+RECONNECT = ("reconnect", "")
+REMEMBER = ("remember", "")
+
+SEEK_GROWTH_MAX = 4
+"""The wait between two attempts to join grows up to this many times `seed_interval`."""
+
+SEEDS_AT_ONCE = 3
+"""Number of addresses that are asked in one attempt to join."""
+
+
+def exchange_scale(members: int) -> int:
+    """Return the factor by which the exchange interval grows with the cluster.
+
+    Above 32 members it is ceil(log2 n - 5) + 1. So the number of exchanges in the whole cluster
+    grows more slowly than the cluster.
+    """
+    return max(1, (members - 1).bit_length() - 4)
+
+
+class Joiner:
+    """The part of the machine that decides with whom to exchange the full state, and when."""
+
+    def __init__(
+        self,
+        local: MachineState,
+        table: MemberTable,
+        post: Disseminator,
+        verdicts: LivenessRules,
+        prober: Prober,
+        introductions: Introductions,
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._post = post
+        self._verdicts = verdicts
+        self._prober = prober
+        self._introductions = introductions
+        self._claims = Refutation(local, post)
+        self._seeds: dict[str, str] = {}
+        """The seeds' addresses, each with the name of the member that answered there, or ""."""
+        self._remembered: dict[str, MemberRecord] = {}
+        """Members known from disk that no other node has mentioned since the start."""
+        self._wait = local.settings.seed_interval
+        """Seconds until the next attempt to join."""
+        self._tried: dict[str, float] = {}
+        """Time of the last attempt to reach each lost member, by name, and each silent seed, by
+        address."""
+        self._stranger_at = float("-inf")
+        """Time at which this node last asked an unknown sender for a full exchange."""
+        self._is_new = not local.claimed
+        """True if this node has started with an empty disk."""
+        self.joined = False
+        """True if this node belongs to a cluster, even if only to one that it founded itself."""
+
+    @property
+    def claims(self) -> Refutation:
+        """This node's claim to its own name."""
+        return self._claims
+
+    def known_members(self) -> tuple[MemberRecord, ...]:
+        """Return all other members, also those from disk that no other node has mentioned yet."""
+        known = self._remembered | {entry.member.name: entry.member for entry in self._table}
+        return tuple(known.values())
+
+    def remembered(self, name: str) -> MemberRecord | None:
+        """Return a member known from disk that no other node has mentioned yet, or None."""
+        return self._remembered.get(name)
+
+    def start(self, seeds: Iterable[str], remembered: Iterable[MemberRecord]) -> None:
+        """Start looking for the cluster. Found a new one if there is no address to ask."""
+        local = self._local
+        self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
+        for member in remembered:
+            if member.name == local.me.name or validation_error(member):
+                continue
+            if member.liveness is Liveness.LEFT:
+                self._verdicts.remember(member)
+            else:
+                self._remembered[member.name] = member
+        if local.claimed:
+            self._claims.claim()
+        if self._remembered:
+            local.timers.set(REMEMBER, local.now + local.settings.remember_patience)
+        self._found_if_alone()
+        if not self.joined:
+            self.seek()
+        # Nodes that start together should not exchange their states in step.
+        spread = local.rng.uniform(0.5, 1)
+        local.timers.set(EXCHANGE, local.now + spread * local.settings.exchange_interval)
+        local.timers.set(RECONNECT, local.now + spread * local.settings.reconnect_interval)
+
+    def seek(self) -> None:
+        """Ask some of the known addresses for a full exchange, and schedule the next attempt."""
+        local = self._local
+        if self.joined:
+            return
+        places = dict.fromkeys(self._seeds)
+        places |= dict.fromkeys(m.address for m in self._remembered.values())
+        places |= dict.fromkeys(e.member.address for e in self._table if e.member.is_running)
+        places.pop(local.me.address, None)
+        for address in local.rng.sample(list(places), min(SEEDS_AT_ONCE, len(places))):
+            local.effects.append(ExchangeState(address))
+        local.timers.set(SEEK, local.now + self._wait * local.rng.uniform(0.75, 1))
+        # While another node holds this node's name, ask often, to notice soon when that node has
+        # gone. To ask the first member of the own host costs nothing.
+        if not self._claims.contested and is_first(local.me.name):
+            self._wait = min(2 * self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
+
+    def exchanged(self, remote: State, asked: str | None) -> None:
+        """Take over the full state of a peer. `asked` is the address that answered with it, or
+        None if the peer started the exchange."""
+        local = self._local
+        if remote.cluster != local.cluster:
+            local.add_count("other_cluster")
+            local.effects.append(
+                OperatorNotice("other_cluster", remote.origin.name, remote.cluster)
+            )
+            return
+        if (remote.origin.name, remote.origin.identity) == (local.me.name, local.me.identity):
+            places = {m.address for m in remote.members if m.name == local.me.name}
+            if places - {local.me.address}:
+                # Another process runs on a copy of this node's data directory.
+                self._take_over(remote, asked)
+            elif asked is not None:
+                # The seed at this address is this node itself, so it cannot help to find the
+                # cluster.
+                self._seeds.pop(asked, None)
+                self._found_if_alone()
+            return
+        if _is_uninvited(local.origin, remote.members) or _is_uninvited(remote.origin, [local.me]):
+            return
+        if self._is_as_new(remote):
+            return
+        # Without a secret, the peer's word about the holder of the name may not count yet.
+        named = any(m.name == local.me.name and m.is_running for m in remote.members)
+        self._claims.contested = self._claims.contested and named
+        self._take_over(remote, asked)
+        if asked is not None and not local.stopped:
+            self._answered(remote.origin, asked)
+        self.joined = self.joined or (local.claimed and not local.stopped)
+
+    def exchange(self) -> None:
+        """Start a full exchange with a random live member."""
+        local = self._local
+        running = self._table.running
+        scale = exchange_scale(running)
+        if not is_first(local.me.name):
+            # A state grows with the processes of all hosts, but the cost of each must not.
+            scale = max(scale, 2 * running // self._table.hosts_running(local.me.name))
+        base = local.settings.exchange_interval * scale
+        local.timers.set(EXCHANGE, local.now + base * local.rng.uniform(0.9, 1.1))
+        for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
+            self._ask(entry)
+
+    def reconnect(self) -> None:
+        """Try to reach one lost member, or one seed at which no live member is known.
+
+        They take turns, so each is tried again after as many attempts as there are of them.
+        """
+        local = self._local
+        local.timers.set(RECONNECT, local.now + local.settings.reconnect_interval)
+        lost = {e.member.name: e for e in self._table if self._is_lost(e.member)}
+        seeds = [seed for seed, name in self._seeds.items() if self._silent(seed, name)]
+        places = [*lost, *seeds]
+        if not places:
+            return
+        # Members that lost the same peers should not all try the same one first.
+        local.rng.shuffle(places)
+        pick = min(places, key=lambda place: self._tried.get(place, float("-inf")))
+        self._tried = {place: self._tried[place] for place in places if place in self._tried}
+        self._tried[pick] = local.now
+        if pick in lost:
+            self._prober.ping(lost[pick])
+            self._ask(lost[pick])
+        else:
+            local.effects.append(ExchangeState(pick))
+
+    def overdue(self) -> None:
+        """Add the members known from disk that no other node has mentioned since the start. Those
+        that were up are suspected."""
+        for name in sorted(self._remembered):
+            if self._table.get(name) is None:
+                self._verdicts.remember(self._remembered[name])
+        self._remembered.clear()
+
+    def meet(self, origin: MemberId, sender: str) -> None:
+        """Ask the sender of a message for a full exchange, because it or its incarnation is
+        unknown here.
+
+        At most one such exchange starts in each `seed_interval`.
+        """
+        if self._local.now - self._stranger_at >= self._local.settings.seed_interval:
+            self._stranger_at = self._local.now
+            self._local.effects.append(ExchangeState(sender, origin.name))
+
+    def _is_as_new(self, remote: State) -> bool:
+        """Return True if a peer is on this empty host, and has not found the cluster either.
+
+        Both may have claimed their names already, because a datagram told of their predecessors.
+        """
+        me, peer = self._local.me.name, remote.origin.name
+        if self.joined or not self._is_new or host_of(peer) != host_of(me):
+            return False
+        has_layout = any(member.name == peer and member.layout for member in remote.members)
+        return not has_layout and (is_first(me) or not _is_invited(me, remote.members))
+
+    def _ask(self, entry: Entry) -> None:
+        self._local.effects.append(ExchangeState(entry.member.address, entry.member.name))
+
+    def _is_lost(self, member: MemberRecord) -> bool:
+        """Return True if the member is dead or was stopped, and may come back at its address.
+
+        If the member had this node's own address, this very process has taken its place.
+        """
+        may_return = not member.is_running and not member.has_left
+        return may_return and member.address != self._local.me.address
+
+    def _silent(self, seed: str, name: str) -> bool:
+        entry = self._table.get(name)
+        return entry is None or not entry.member.is_running
+
+    def _take_over(self, remote: State, asked: str | None) -> None:
+        cause = f"told by {remote.origin.name}"
+        counts = self._judge(remote, asked, cause)
+        for member in remote.members:
+            if self._local.stopped:
+                return
+            if validation_error(member):
+                self._local.add_count("bad_member")
+            elif not counts(member):
+                continue
+            elif member.name == self._local.me.name:
+                self._claims.handle_evidence(member, cause)
+            else:
+                self._verdicts.learn(Update(member, remote.origin.name), cause, exchange=True)
+                self._remembered.pop(member.name, None)
+
+    def _judge(
+        self, remote: State, asked: str | None, cause: str
+    ) -> Callable[[MemberRecord], bool]:
+        """Return a function that tells which records of a peer's state count now."""
+        if self._local.trusts_hearsay:
+            return lambda member: True
+        sender, introductions = remote.origin.name, self._introductions
+        # `ours`: this node chose to ask this peer, so it believes what the peer says of itself.
+        ours = asked is not None and self._is_known(asked)
+        known = ours or introductions.knows(remote.origin)
+
+        def counts(member: MemberRecord) -> bool:
+            own = member.name == sender
+            if own and (ours or member.address == asked):
+                return True  # The peer has just answered at this address.
+            if not (own or known):
+                return False
+            update, asked_for = Update(member, sender), ours or (known and asked is not None)
+            return introductions.counts(
+                update, cause, member=known, asked=asked_for, stream=own or asked_for
+            )
+
+        return counts
+
+    def _is_known(self, address: str) -> bool:
+        """Return True if this node knows the address from its seeds, its disk or its members."""
+        if address in self._seeds:
+            return True
+        members = [*self._remembered.values(), *(entry.member for entry in self._table)]
+        return any(member.address == address for member in members)
+
+    def _answered(self, origin: MemberId, asked: str) -> None:
+        local = self._local
+        entry = self._table.get(origin.name)
+        if entry is not None and entry.member.identity == origin.identity:
+            self._prober.correct_false_death(entry)
+        if asked in self._seeds:
+            self._seeds[asked] = origin.name
+        if self._claims.contested:
+            self._wait = local.settings.seed_interval
+        # The peer's state named no live holder of this node's name, so the name can be claimed.
+        elif not local.claimed:
+            self._claims.claim()
+            local.effects.append(ExchangeState(asked, origin.name))
+
+    def _found_if_alone(self) -> None:
+        """Found a cluster if this node has no seed but itself and knows no other member.
+
+        Members that left for good do not count, because they never come back.
+        """
+        is_alone = all(entry.member.has_left for entry in self._table)
+        if not self._seeds and not self._remembered and is_alone and is_first(self._local.me.name):
+            if not self._local.claimed:
+                self._claims.claim()
+            self.joined = True
+
+
+def _is_uninvited(node: MemberId, records: Iterable[MemberRecord]) -> bool:
+    """Return True if a node is a new process of a host, whose first member does not invite it."""
+    return not (node.incarnation or is_first(node.name) or _is_invited(node.name, records))
+
+
+def _is_invited(name: str, records: Iterable[MemberRecord]) -> bool:
+    host, index = host_of(name), index_of(name)
+    return any(record.name == host and index < record.invited for record in records)

@@ -1,0 +1,256 @@
+"""The rules by which this node changes what it believes about other members (SWIM §4.2).
+
+A record replaces the one held here only if its order is higher (`MemberRecord.order`). Gossip adds
+a new member only if the record says "alive". A full exchange also adds members that are suspect,
+dead or stopped. If a full exchange reports a member dead that is believed to be up, the member
+only becomes suspect, so that it can refute.
+
+This node declares a member dead when a suspicion has timed out. The only exception is a member
+whose address answers as another node. Its incarnation is over at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from dynamo.kernel.gossip.swim import suspicion
+from dynamo.kernel.gossip.swim.dissemination import Disseminator
+from dynamo.kernel.gossip.swim.effects import Event
+from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role, Update
+from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.state import MachineState
+from dynamo.kernel.gossip.swim.suspicion import Suspicion
+
+SUSPICION = "suspicion"
+
+MEMBERS_MAX = 10_000
+"""Number of records held at most. If there are that many, new members are ignored."""
+
+
+class LivenessRules:
+    """The part of the machine that applies evidence about other members to the table."""
+
+    def __init__(self, local: MachineState, table: MemberTable, post: Disseminator) -> None:
+        self._local = local
+        self._table = table
+        self._post = post
+        self._suspicions: dict[str, Suspicion] = {}
+        """The running suspicions by the suspect's name."""
+        self.on_suspected: Callable[[Entry], None] = lambda entry: None
+        """Called with each member that others suspect, and that this node may want to probe
+        itself."""
+
+    def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
+        """Apply a record about another member that came from outside. `exchange` is True if it was
+        part of a full exchange."""
+        heard = update.member
+        entry = self._table.get(heard.name)
+        if entry is None:
+            self._meet(update, cause, exchange)
+            return
+        # The peer's verdict may be outdated. As a suspect, the member can still refute it.
+        if exchange and heard.liveness is Liveness.DEAD and entry.member.is_running:
+            heard = heard.with_liveness(Liveness.SUSPECT)
+        if heard.order > entry.member.order:
+            self._accept(entry, heard, update.source, cause)
+            if heard.liveness is Liveness.SUSPECT:
+                self.on_suspected(entry)
+        elif heard.order == entry.member.order:
+            self._confirm(entry, update.source)
+        elif heard.liveness is Liveness.ALIVE:
+            self._answer_stale(entry)
+
+    def suspect(self, entry: Entry, *, refused: bool) -> None:
+        """Suspect a member that did not answer this node's probe. `refused` is True if its port
+        refused a connection."""
+        me, name = self._local.me.name, entry.member.name
+        if entry.member.liveness is Liveness.ALIVE:
+            cause = "its port refuses" if refused else "no answer"
+            self._accept(entry, entry.member.with_liveness(Liveness.SUSPECT), me, cause)
+        else:
+            self._confirm(entry, me)
+        running = self._suspicions.get(name)
+        if refused and running is not None:
+            running.mark_refused(self._local.settings.refused_share)
+            self._time(name, running)
+
+    def end_incarnation(self, entry: Entry, cause: str) -> None:
+        """Declare a member dead because another node answers at its address."""
+        if entry.member.is_running:
+            me = self._local.me.name
+            self._accept(entry, entry.member.with_liveness(Liveness.DEAD), me, cause)
+
+    def remove(self, entry: Entry, cause: str) -> None:
+        """Mark a dead member as gone for good, because an operator decided so."""
+        if entry.member.liveness is Liveness.DEAD:
+            me = self._local.me.name
+            left = msgspec.structs.replace(entry.member, liveness=Liveness.LEFT, role=Role.LEAVING)
+            self._accept(entry, left, me, cause)
+
+    def remember(self, member: MemberRecord) -> None:
+        """Add a member known from this node's own disk.
+
+        A member that had left or was dead stays so. A member that was up is suspected until this
+        node hears of it or the suspicion times out. Other nodes are not told of this suspicion.
+        """
+        cause = "known from before the start"
+        if not member.is_running:
+            self._table.put(member, self._local.now)
+            if member.liveness is Liveness.DEAD:
+                self._local.report_change("failed", member, None, cause)
+            return
+        alive, suspected = (
+            member.with_liveness(Liveness.ALIVE),
+            member.with_liveness(Liveness.SUSPECT),
+        )
+        self._table.put(alive, self._local.now)
+        self._local.report_change("joined", alive, None, cause)
+        self._begin(self._table.put(suspected, self._local.now))
+        self._local.report_change("suspected", suspected, alive, "not heard of since the start")
+
+    def expire(self, name: str) -> None:
+        """Declare a member dead because its suspicion has timed out.
+
+        If the member has answered this node since the suspicion began, its refutation is probably
+        on its way. Then it gets more time: the shortest time-out, counted from that answer.
+        """
+        entry, running = self._table.get(name), self._suspicions.get(name)
+        assert entry is not None, "a suspected member is in the table"
+        assert running is not None, "each suspicion timer has a suspicion"
+        again = min(entry.vouched + running.low, running.start + running.high)
+        answered = self._local.settings.lifeguard and entry.vouched > running.start
+        if answered and again > self._local.now:
+            self._local.timers.set((SUSPICION, name), again)
+            self.on_suspected(entry)
+            return
+        count = len(running.confirmers)
+        seconds = self._local.now - running.start
+        dead = entry.member.with_liveness(Liveness.DEAD)
+        cause = f"suspected for {seconds:.2f} s, confirmed by {count}"
+        self._accept(entry, dead, self._local.me.name, cause)
+
+    def shift(self, seconds: float) -> None:
+        """Extend all suspicions by the time in which this process did not run."""
+        for running in self._suspicions.values():
+            running.shift(seconds)
+
+    def reap(self) -> None:
+        """Forget members that left long ago, and the oldest if there are too many that left or
+        died.
+
+        A member that was only stopped still owns data, so it is never forgotten for its age.
+        """
+        settings, now = self._local.settings, self._local.now
+        for liveness in (Liveness.LEFT, Liveness.DEAD):
+            ended = [e for e in self._table if e.member.liveness is liveness]
+            # Stopped members come last, so that they are the last to be forgotten.
+            ended.sort(key=lambda e: (_stopped(e.member), e.since, e.member.name))
+            surplus = len(ended) - settings.tombstone_max
+            for place, entry in enumerate(ended):
+                old = liveness is Liveness.LEFT and now - entry.since > settings.tombstone_seconds
+                if place < surplus or (old and not _stopped(entry.member)):
+                    self._table.remove(entry.member.name)
+                    self._post.rumours.forget(entry.member.name)
+                    self._local.report_change("reaped", entry.member, entry.member, "forgotten")
+
+    def _meet(self, update: Update, cause: str, exchange: bool) -> None:
+        heard = update.member
+        if len(self._table) >= MEMBERS_MAX:
+            self._local.add_count("members_full")
+            return
+        # A dead or stopped member may still own data, so this node has to know it.
+        if exchange and (heard.liveness is Liveness.DEAD or _stopped(heard)):
+            self._table.put(heard, self._local.now)
+            self._local.report_change(_EVENTS[heard.liveness], heard, None, cause)
+            self._bound(heard)
+        elif heard.liveness is Liveness.ALIVE or (heard.is_running and exchange):
+            entry = self._table.put(heard.with_liveness(Liveness.ALIVE), self._local.now)
+            self._post.broadcast(Update(entry.member))
+            self._local.report_change("joined", entry.member, None, cause)
+            if heard.liveness is Liveness.SUSPECT:
+                self._accept(entry, heard, update.source, cause)
+
+    def _accept(self, entry: Entry, heard: MemberRecord, source: str, cause: str) -> None:
+        """Replace the record of a known member. All changes from evidence go through here."""
+        before = entry.member
+        self._local.timers.cancel((SUSPICION, before.name))
+        self._suspicions.pop(before.name, None)
+        self._table.put(heard, self._local.now)
+        entry.accuser = "" if heard.liveness is Liveness.ALIVE else source
+        if heard.liveness is Liveness.SUSPECT:
+            self._begin(entry)
+        self._post.broadcast(Update(heard, entry.accuser))
+        event = _event(before, heard)
+        if event is not None:
+            self._local.report_change(event, heard, before, cause)
+        self._bound(heard)
+
+    def _bound(self, member: MemberRecord) -> None:
+        if not member.is_running:
+            most = self._local.settings.tombstone_max
+            # The margin avoids a search through the whole table for each further member.
+            if self._table.count(member.liveness) > most + most // 4:
+                self.reap()
+
+    def _begin(self, entry: Entry) -> None:
+        local = self._local
+        hosts = self._table.hosts_running(local.me.name)
+        running = suspicion.suspect(
+            local.settings, local.now, hosts, entry.accuser or local.me.name
+        )
+        self._suspicions[entry.member.name] = running
+        self._time(entry.member.name, running)
+
+    def _time(self, name: str, running: Suspicion) -> None:
+        """Set the timer of a suspicion. If its time-out was shortened into the past, it ends
+        now."""
+        self._local.timers.set((SUSPICION, name), max(running.ends_at, self._local.now))
+
+    def _confirm(self, entry: Entry, source: str) -> None:
+        running = self._suspicions.get(entry.member.name)
+        if running is not None and running.confirm(source):
+            self._time(entry.member.name, running)
+            self._post.broadcast(Update(entry.member, source))
+
+    def _answer_stale(self, entry: Entry) -> None:
+        """Spread an accusation again, after somebody sent the older news that the member is alive.
+
+        The sender does not know the accusation yet. The accused member must also hear it, or it
+        cannot refute it.
+        """
+        patience = self._local.settings.probe_interval
+        quiet = self._local.now - entry.told >= patience
+        if (
+            entry.member.liveness is not Liveness.ALIVE
+            and quiet
+            and entry.member.name not in self._post.rumours
+        ):
+            entry.told = self._local.now
+            self._post.broadcast(Update(entry.member, entry.accuser))
+
+
+def _stopped(member: MemberRecord) -> bool:
+    """Return True if the member announced a stop but not that it leaves the ring. It will be
+    back."""
+    return member.liveness is Liveness.LEFT and member.role is Role.ACTIVE
+
+
+def _event(before: MemberRecord, after: MemberRecord) -> Event | None:
+    """Return the name of a change, or None if the caller need not hear of it."""
+    if after.liveness is Liveness.ALIVE and before.identity != after.identity:
+        return "replaced"
+    if before.liveness is after.liveness:
+        changed = after.liveness is Liveness.ALIVE and not after.has_same_description(before)
+        return "changed" if changed else None
+    if after.liveness is Liveness.ALIVE:
+        return "cleared" if before.is_running else "returned"
+    return _EVENTS[after.liveness]
+
+
+_EVENTS: dict[Liveness, Event] = {
+    Liveness.SUSPECT: "suspected",
+    Liveness.DEAD: "failed",
+    Liveness.LEFT: "left",
+}

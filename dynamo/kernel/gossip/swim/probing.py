@@ -1,0 +1,280 @@
+"""The probes by which this node finds out whether the others are up (SWIM §3.1, §4.3, Lifeguard
+§IV-A).
+
+A probe begins with a ping. If no ack comes within `probe_timeout`, helpers are asked to ping the
+target as well, and peer HTTP is tried at the same time. If there is no answer at `probe_deadline`,
+the target becomes suspect.
+
+A helper without an answer sends a nack at 80 % of the time it was given. If this node does not
+even get the nacks, the fault may be its own.
+
+A node that hears of a suspicion may probe the suspect at once. On average, twice as many nodes do
+so as confirmations are needed. So a healthy suspect hears of the suspicion sooner, and a dead one
+is confirmed sooner.
+
+The members of a host often fail together. So helpers come from other hosts, and a node that finds
+one member silent probes the others of that host at once. For the same reason, only the first member
+of a host probes at the full rate.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import attrs
+
+from dynamo.kernel.gossip.swim.dissemination import Disseminator
+from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice, ProbeByStream
+from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
+from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
+from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.messages import Ping, PingRequest
+from dynamo.kernel.gossip.swim.state import MachineState
+from dynamo.kernel.hosts import host_of, is_first
+
+ROUND = ("round", "")
+TIMEOUT = "timeout"
+DEADLINE = "deadline"
+
+PROBES_MAX = 64
+"""Number of probes that may run at the same time."""
+
+FURTHER_SLOWER_MIN = 4
+"""The further members of a host wait as many times longer between two probes as it has members, and
+at least so many times."""
+
+REFUSED_SHARE = 0.25
+"""Share of their time that the helpers still get after the target's port refused a connection."""
+
+Outcome = Literal["answered", "refused", "failed", "other"]
+"""Result of a probe over TCP:
+
+- `answered`: the member answered.
+- `refused`: nothing listens at the address.
+- `failed`: there was no answer.
+- `other`: another node answered at the address.
+"""
+
+
+@attrs.define
+class Probe:
+    """A running probe of one member."""
+
+    member: MemberRecord
+    number: int
+    helpers: frozenset[str] = frozenset()
+    """Names of the members that were asked to ping the target too."""
+    missing: set[str] = attrs.field(factory=set)
+    """Names of the helpers that have sent neither an ack nor a nack."""
+    refused: bool = False
+    """True if the target's port refused a TCP connection."""
+
+
+class Prober:
+    """The probes that this node makes for itself."""
+
+    def __init__(
+        self, local: MachineState, table: MemberTable, post: Disseminator, verdicts: LivenessRules
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._post = post
+        self._verdicts = verdicts
+        self._probes: dict[int, Probe] = {}
+        verdicts.on_suspected = self.confirm
+
+    def start(self) -> None:
+        """Schedule the first probe at a random time, so that nodes started together do not probe
+        in step."""
+        wait = self._local.rng.uniform(0, self._local.settings.probe_interval)
+        self._local.timers.set(ROUND, self._local.now + wait)
+
+    def probe_next(self) -> None:
+        """Probe the next member in the probe order, and schedule the probe after it."""
+        local = self._local
+        interval = local.settings.probe_interval
+        if not is_first(local.me.name):
+            interval *= max(FURTHER_SLOWER_MIN, 1 + len(self._table.running_beside(local.me.name)))
+        local.timers.set(ROUND, local.now + local.awareness.scale(interval))
+        # Probes within its host do not use up the turn of a first member, which watches the others.
+        watches_hosts = is_first(local.me.name) and self._table.hosts_running(local.me.name) > 1
+        while (entry := self._table.next_target()) is not None:
+            self.probe(entry)
+            if not watches_hosts or host_of(entry.member.name) != local.me.name:
+                return
+
+    def probe(self, entry: Entry) -> None:
+        """Ping a member, unless a probe of it is running."""
+        local, member = self._local, entry.member
+        busy = any(probe.member.name == member.name for probe in self._probes.values())
+        if busy or len(self._probes) >= PROBES_MAX:
+            return
+        number = local.rng.getrandbits(32)
+        self._probes[number] = Probe(member, number)
+        entry.asked = local.now
+        wait = local.awareness.scale
+        local.timers.set((TIMEOUT, str(number)), local.now + wait(local.settings.probe_timeout))
+        local.timers.set((DEADLINE, str(number)), local.now + wait(local.settings.probe_deadline))
+        self.ping(entry, number)
+
+    def ping(self, entry: Entry, number: int = 0) -> None:
+        """Send a ping. Number 0 belongs to no probe. Such a ping only tells a member that it is
+        held dead, so that it can refute."""
+        member = entry.member
+        message = Ping(self._local.origin, number, member.name, member.identity)
+        self._post.send(member.address, message, entry)
+
+    def confirm(self, entry: Entry) -> None:
+        """Perhaps probe a member that others suspect. The decision is random."""
+        settings, me = self._local.settings, self._local.me.name
+        if not is_first(me):
+            return  # A host confirms only once.
+        # On average, 2 * `confirmations` hosts decide to probe the suspect.
+        share = 2 * settings.confirmations / self._table.hosts_running(me)
+        if settings.lifeguard and self._local.rng.random() < share:
+            self.probe(entry)
+
+    def probe_soon(self, entry: Entry) -> None:
+        """Probe a member out of turn, because a request of the store to it failed.
+
+        Nothing happens if this node probed the member less than one `probe_interval` ago.
+        """
+        if self._local.now - entry.asked >= self._local.settings.probe_interval:
+            self.probe(entry)
+
+    def correct_false_death(self, entry: Entry) -> None:
+        """Note that the member answered this node, which ends all probes of it.
+
+        If the member is held dead, it is told so and can refute.
+        """
+        entry.vouched = self._local.now
+        for probe in list(self._probes.values()):
+            if probe.member.name == entry.member.name:
+                self._finish(probe)
+        quiet = self._local.now - entry.told >= self._local.settings.gossip_interval
+        if not entry.member.is_running and quiet:
+            entry.told = self._local.now
+            self.ping(entry)
+
+    def ask_helpers(self, number: int) -> None:
+        """Ask helpers to ping the target too, because it did not answer in time. Also try it over
+        TCP."""
+        probe = self._probes[number]
+        local, member = self._local, probe.member
+        settings = local.settings
+        chosen = self._choose_helpers(member.name)
+        probe.helpers = frozenset(entry.member.name for entry in chosen)
+        probe.missing = set(probe.helpers)
+        patience = local.awareness.scale(settings.probe_deadline - settings.probe_timeout)
+        request = PingRequest(
+            local.origin,
+            number,
+            member.name,
+            member.identity,
+            member.address,
+            max(1, int(1000 * patience)),
+        )
+        for entry in chosen:
+            self._post.send(entry.member.address, request, entry)
+        if settings.stream_probe and settings.lifeguard:
+            local.effects.append(ProbeByStream(member, number))
+
+    def _choose_helpers(self, target: str) -> list[Entry]:
+        """Return helpers from third hosts. If there are too few, add members of this host."""
+        me, count = self._local.me.name, self._local.settings.indirect_probes
+        hosts = (host_of(me), host_of(target))
+        chosen = self._table.sample(
+            count,
+            lambda e: e.member.liveness is Liveness.ALIVE and host_of(e.member.name) not in hosts,
+        )
+        beside = [e for e in self._table.running_beside(me) if e.member.name != target]
+        return [*chosen, *(e for e in beside if e.member.liveness is Liveness.ALIVE)][:count]
+
+    def ack(self, origin: MemberId, number: int) -> bool:
+        """Handle an ack. Return False if it belongs to no probe of this node."""
+        probe = self._probes.get(number)
+        if probe is None:
+            return False
+        entry = self._table.get(probe.member.name)
+        # A helper forwards the target's ack under its own name.
+        if origin.name in probe.helpers:
+            self._succeed(probe)
+        elif (origin.name, origin.identity) == (probe.member.name, probe.member.identity):
+            if entry is not None:
+                entry.blocked = False
+            self._succeed(probe)
+        else:
+            self._answered_as(probe, origin.name)
+        return True
+
+    def nack(self, origin: MemberId, number: int) -> None:
+        """Note that a helper is up but has no answer from the target."""
+        probe = self._probes.get(number)
+        if probe is not None:
+            probe.missing.discard(origin.name)
+
+    def streamed(self, number: int, outcome: Outcome) -> None:
+        """Handle the outcome of a probe over TCP."""
+        probe = self._probes.get(number)
+        if probe is None:
+            return
+        if outcome == "answered":
+            self._by_stream_only(probe)
+            self._succeed(probe)
+        elif outcome == "refused":
+            settings, local = self._local.settings, self._local
+            # Nothing listens at the address. The helpers still get some time, in case only this
+            # node is refused.
+            rest = REFUSED_SHARE * (settings.probe_deadline - settings.probe_timeout)
+            probe.refused = True
+            local.timers.set_earlier((DEADLINE, str(number)), local.now + rest)
+        elif outcome == "other":
+            self._answered_as(probe, "another member")
+
+    def fail(self, number: int) -> None:
+        """Suspect the target, because no answer came before the deadline."""
+        probe = self._probes[number]
+        self._finish(probe)
+        # Missing nacks mean that this node itself may be cut off. A refused connection proves that
+        # it is not.
+        if self._local.settings.lifeguard and not probe.refused:
+            self._local.awareness.change_by(len(probe.missing) if probe.helpers else 1)
+        entry = self._table.get(probe.member.name)
+        if (
+            entry is not None
+            and entry.member.claim == probe.member.claim
+            and entry.member.is_running
+        ):
+            self._local.add_count("probes_failed")
+            self._verdicts.suspect(entry, refused=probe.refused)
+            for other in self._table.running_beside(entry.member.name):
+                self.probe_soon(other)
+
+    def _by_stream_only(self, probe: Probe) -> None:
+        """Exchange the full state over TCP, because datagrams do not reach the member."""
+        entry = self._table.get(probe.member.name)
+        if entry is None:
+            return
+        if not entry.blocked:
+            entry.blocked = True
+            self._local.effects.append(OperatorNotice("udp_blocked", probe.member.name))
+        self._local.effects.append(ExchangeState(probe.member.address, probe.member.name))
+
+    def _answered_as(self, probe: Probe, name: str) -> None:
+        self._finish(probe)
+        entry = self._table.get(probe.member.name)
+        if entry is not None and entry.member.claim == probe.member.claim:
+            self._verdicts.end_incarnation(entry, f"its address answers as {name}")
+
+    def _succeed(self, probe: Probe) -> None:
+        self._finish(probe)
+        if self._local.settings.lifeguard:
+            self._local.awareness.change_by(-1)
+        entry = self._table.get(probe.member.name)
+        if entry is not None and entry.member.identity == probe.member.identity:
+            entry.vouched = self._local.now
+
+    def _finish(self, probe: Probe) -> None:
+        self._probes.pop(probe.number, None)
+        self._local.timers.cancel((TIMEOUT, str(probe.number)))
+        self._local.timers.cancel((DEADLINE, str(probe.number)))

@@ -1,0 +1,123 @@
+"""Reminders, which tell a member over UDP that the others go on without it.
+
+A member may answer every probe and still miss changes, because its TCP port is closed or its disk
+fails. A reminder makes it ask the others what it has missed. If it does not answer the reminder, it
+is suspected. The suspicion reaches it through any member, and has the same effect when it refutes
+it. That also works with older releases, which drop reminders.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.kernel.gossip.swim.dissemination import Disseminator
+from dynamo.kernel.gossip.swim.effects import ReminderEnded
+from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
+from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
+from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.messages import Reminder
+from dynamo.kernel.gossip.swim.settings import GossipSettings
+from dynamo.kernel.gossip.swim.state import MachineState
+
+REMIND = "remind"
+
+SUSPECT_AFTER = 3
+"""Number of unanswered datagrams after which the member is suspected."""
+
+SENT_MAX = 7
+"""Number of datagrams of one reminder. By then a member that does not answer has stood still long
+enough to notice that itself."""
+
+STEP_MIN_S = 0.1
+"""Least time between two datagrams of a reminder, in seconds."""
+
+
+def step_s(settings: GossipSettings) -> float:
+    """Return the seconds between two datagrams of a reminder."""
+    return max(settings.probe_timeout / SUSPECT_AFTER, STEP_MIN_S)
+
+
+@attrs.define
+class Waiting:
+    """A reminder that is not answered yet."""
+
+    name: str
+    suspect_after: int
+    sent: int = 0
+    suspected: int | None = None
+    """The incarnation of the member that this node has suspected."""
+
+    def is_refuted_by(self, member: MemberRecord) -> bool:
+        """Return True if this record shows that the member has refuted the suspicion."""
+        return self.suspected is not None and member.incarnation > self.suspected
+
+
+class Reminders:
+    """The reminders that this node sends."""
+
+    def __init__(
+        self, local: MachineState, table: MemberTable, post: Disseminator, verdicts: LivenessRules
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._post = post
+        self._verdicts = verdicts
+        self._waiting: dict[int, Waiting] = {}
+
+    def remind(self, name: str, number: int, *, is_deaf: bool = False) -> None:
+        """Tell a member that it has missed a change. `ReminderEnded(number)` follows.
+
+        Nobody waits again for a suspect that has ignored a whole reminder. It has to refute first.
+        If `is_deaf`, the member is known to drop reminders, and is suspected at once.
+        """
+        entry = self._table.get(name)
+        if entry is not None and entry.ignored == entry.member.order:
+            self._send(entry, number)
+            self._local.effects.append(ReminderEnded(number))
+            return
+        self._waiting[number] = Waiting(name, 0 if is_deaf else SUSPECT_AFTER)
+        self.repeat(number)
+
+    def complain(self, name: str) -> None:
+        """Tell a member that this node cannot reach its TCP port. Nothing waits for the answer."""
+        entry = self._table.get(name)
+        if entry is not None and entry.member.is_running:
+            message = Reminder(self._local.origin, 0, is_unreachable=True)
+            self._post.send(entry.member.address, message)
+
+    def repeat(self, number: int) -> None:
+        """Send a reminder once more, unless it is over."""
+        waiting = self._waiting[number]
+        entry = self._table.get(waiting.name)
+        if entry is None or not entry.member.is_running or waiting.is_refuted_by(entry.member):
+            self._end(number)
+        elif waiting.sent == SENT_MAX:
+            entry.ignored = entry.member.order
+            self._end(number)
+        else:
+            if waiting.sent == waiting.suspect_after:
+                waiting.suspected = entry.member.incarnation
+                if entry.member.liveness is Liveness.ALIVE:
+                    self._verdicts.suspect(entry, refused=False)
+                self._post.send_news(entry)
+            waiting.sent += 1
+            self._send(entry, number)
+            later = self._local.now + step_s(self._local.settings)
+            self._local.timers.set((REMIND, str(number)), later)
+
+    def ack(self, origin: MemberId, number: int) -> bool:
+        """Handle an ack. Return False if it answers no reminder."""
+        waiting = self._waiting.get(number)
+        if waiting is None or waiting.name != origin.name:
+            return False
+        self._end(number)
+        return True
+
+    def _send(self, entry: Entry, number: int) -> None:
+        # It carries no updates, because they would be lost on an older release.
+        self._post.send(entry.member.address, Reminder(self._local.origin, number))
+
+    def _end(self, number: int) -> None:
+        del self._waiting[number]
+        self._local.timers.cancel((REMIND, str(number)))
+        self._local.effects.append(ReminderEnded(number))

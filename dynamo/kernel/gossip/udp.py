@@ -1,0 +1,477 @@
+"""The gossip of one node over UDP, which runs a `SwimMachine`.
+
+`GossipProtocol` makes no decisions of its own. It decodes each datagram and passes it to the
+machine with the time. It carries out the machine's effects in their order, and wakes the machine
+when it wants to be woken.
+
+A new incarnation must be on disk before anything after it is sent. So datagrams wait for the disk,
+and a full exchange describes this node as it is on disk. The machine is not woken while they wait.
+Otherwise it would accuse members of not answering questions that were never sent.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import sys
+from collections import Counter, deque
+from contextlib import suppress
+from typing import Any, Protocol
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.protocol import DatagramProtocol
+from twisted.internet.udp import Port
+from twisted.python.failure import Failure
+
+from dynamo.kernel.gossip.codec import NUMBER_MAX, BadDatagram, GossipCodec
+from dynamo.kernel.gossip.swim.effects import (
+    Effect,
+    ExchangeState,
+    GossipStopped,
+    MemberChanged,
+    OperatorNotice,
+    PersistIncarnation,
+    PersistMembers,
+    ProbeByStream,
+    Reminded,
+    ReminderEnded,
+    SendDatagram,
+)
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.gossip.swim.member import MemberId
+from dynamo.kernel.gossip.swim.messages import KINDS, State
+from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.gossip.swim.state import NEVER
+from dynamo.kernel.gossip.transport import Resolver
+from dynamo.kernel.hosts import is_first, spoken_process
+from dynamo.log import FaultLog, make_logger
+from dynamo.runtime.stalls import timed
+
+PENDING_MAX = 1000
+"""Number of effects that may wait for the disk. If there are more, those that may be lost are
+dropped."""
+
+AT_ONCE_MAX = 100
+"""Number of datagrams that are read before other work has its turn."""
+
+PERSIST_AGAIN_S = 1.0
+"""Seconds until a failed write of the incarnation is tried again."""
+
+STALLED_S = 1.0
+"""Seconds for which this process must have stood still before the log warns of it. Any machine has
+shorter stops now and then."""
+
+MUTE_S = 0.3
+"""Seconds for which datagrams must have waited for the disk before this node counts as mute."""
+
+SO_MEMINFO = 55
+"""An option of sockets on Linux that Python does not name. The last of its nine numbers counts the
+datagrams that did not fit into the receive buffer."""
+
+log = make_logger()
+
+
+class GossipHost(Protocol):
+    """The services that the effects of the machine need besides a UDP socket."""
+
+    def save_incarnation(self, incarnation: int) -> Deferred[None]:
+        """Store the incarnation. The result fires when it is on disk."""
+
+    def save_members(self, effect: PersistMembers) -> None:
+        """Store the known members soon, for the next start."""
+
+    def probe(self, effect: ProbeByStream) -> Deferred[Outcome]:
+        """Ask a member over peer HTTP whether it is up."""
+
+    def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
+        """Send a full state over peer HTTP. The result fires with the peer's state."""
+
+    def member_changed(self, effect: MemberChanged) -> None:
+        """Handle a change of what this node believes about a member."""
+
+    def log_notice(self, effect: OperatorNotice) -> None:
+        """Log an event that an operator should see."""
+
+    def reminded(self, effect: Reminded) -> None:
+        """Handle a member's word that this node has missed something."""
+
+    def gossip_stopped(self, effect: GossipStopped) -> None:
+        """Handle the end of the machine."""
+
+
+class GossipProtocol(DatagramProtocol):
+    """The UDP protocol that passes datagrams, time and effects between the network and `swim`.
+
+    `clock` is the reactor. It provides monotonic time, timers and the lookup of host names.
+    """
+
+    noisy = False
+
+    def __init__(self, swim: SwimMachine, codec: GossipCodec, clock: Any, host: GossipHost) -> None:
+        self._swim = swim
+        self._codec = codec
+        self._clock = clock
+        self._host = host
+        self._resolver = Resolver(clock)
+        self._pending: deque[Effect] = deque()
+        self._persisting = False
+        self._persist_fault = FaultLog(
+            log, "The incarnation cannot be stored. This node sends no gossip until it can: {why}"
+        )
+        self._stopped = False
+        self._at_once = 0
+        self._durable = swim.me
+        """This node's own record, as far as its incarnation is on disk."""
+        self._timer: IDelayedCall | None = None
+        self.packets: Counter[tuple[str, str]] = Counter()
+        """Number of datagrams by direction ("in" or "out") and kind of message."""
+        self.bytes: Counter[str] = Counter()
+        """Number of bytes by direction."""
+        self.dropped: Counter[str] = Counter()
+        """Number of dropped messages by reason."""
+        self.heard: dict[str, float] = {}
+        """Time at which each member last sent a message."""
+        self.is_flooded = False
+        """True if more datagrams arrive than this node can read, so that some get lost."""
+        self._was_losing = False
+        self._reminders: dict[int, Deferred[None]] = {}
+        """The reminders in progress, by number."""
+        self._reminders_begun = 0
+        self._persisting_since: float | None = None
+        """Time since which datagrams have waited for the disk. None if they do not."""
+
+    @property
+    def is_mute(self) -> bool:
+        """True if this node has sent no gossip for a while, because its disk fails or hangs.
+
+        It cannot refute a suspicion then, so the others may hold it dead.
+        """
+        return self._persisting_since is not None and self.mute_s > MUTE_S
+
+    @property
+    def mute_s(self) -> float:
+        """The seconds for which datagrams have waited for the disk."""
+        since = self._persisting_since
+        return 0.0 if since is None else self._clock.seconds() - since
+
+    @property
+    def health_score(self) -> int:
+        """The node's estimate of its own health. 0 is healthy, higher is worse."""
+        return self._swim.health_score
+
+    @property
+    def counters(self) -> dict[str, int]:
+        """Counts of the events that are worth a metric, by the event's name."""
+        return self._swim.counters
+
+    # Events.
+
+    def startProtocol(self) -> None:
+        transport: Any = self.transport
+        self._resolver.own_ip = transport.getHost().host
+
+    def join(self, seeds: list[str]) -> None:
+        """Start the machine. The port must be open already."""
+        self._obey(self._swim.join(self._clock.seconds(), seeds))
+
+    def announce_stop(self) -> None:
+        """Announce that this process stops. `GossipHost.gossip_stopped` is called when that is
+        done."""
+        self._obey(self._swim.announce_stop(self._clock.seconds()))
+
+    def stop(self) -> None:
+        """Stop at once, without an announcement."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._pending.clear()
+        self._stopped = True
+
+    @timed
+    def datagramReceived(self, datagram: bytes, addr: Any) -> None:
+        self._at_once += 1
+        if self._at_once >= AT_ONCE_MAX:
+            self._at_once = 0
+            self._give_way()
+        self.bytes["in"] += len(datagram)
+        try:
+            message = self._codec.decode(datagram)
+        except BadDatagram as bad:
+            self.dropped[bad.reason] += 1
+            return
+        self.packets["in", KINDS[type(message)]] += 1
+        if self._stopped:
+            return
+        now = self._clock.seconds()
+        member = self._swim.member(message.origin.name)
+        sender = self._resolver.name_sender(addr, None if member is None else member.address)
+        self._obey(self._swim.receive(now, sender, message))
+        self._note(message.origin, now)
+
+    def receive_state(self, remote: State, asked: str | None) -> None:
+        """Handle a full state that a peer sent over HTTP. `asked` is the address if this node had
+        asked for it."""
+        now = self._clock.seconds()
+        self._obey(self._swim.receive_state(now, remote, asked))
+        self._note(remote.origin, now)
+
+    def state(self) -> State:
+        """Return everything this node knows. Its own record is the one that is on disk."""
+        state, said = self._swim.state(), self._durable
+        if state.origin.incarnation == said.incarnation:
+            return state
+        origin = MemberId(said.name, said.identity, said.incarnation)
+        return msgspec.structs.replace(state, origin=origin, members=(said, *state.members[1:]))
+
+    def report_request(self, name: str, ok: bool) -> None:
+        """Report whether a request of the store to a member was answered."""
+        self._obey(self._swim.report_request(self._clock.seconds(), name, ok))
+
+    def remind(self, name: str, *, is_deaf: bool = False) -> Deferred[None]:
+        """Tell a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
+
+        The result fires when the member has answered, or is suspected and has had its time.
+        `is_deaf` is True if the member is known to drop reminders.
+        """
+        self._reminders_begun += 1
+        number = self._reminders_begun % NUMBER_MAX + 1
+        ended = self._reminders[number] = Deferred()
+        # The machine is not woken while this node's own disk hangs.
+        ended.addTimeout(2 * self._swim.reminder_s, self._clock, lambda result, seconds: None)
+        ended.addBoth(self._forget_reminder, number)
+        self._obey(self._swim.remind(self._clock.seconds(), name, number, is_deaf=is_deaf))
+        return ended
+
+    def _forget_reminder(self, result: Any, number: int) -> Any:
+        del self._reminders[number]
+        return result
+
+    def complain(self, name: str) -> None:
+        """Tell a member that this node cannot reach its TCP port."""
+        self._obey(self._swim.complain(self._clock.seconds(), name))
+
+    def is_of_other_family(self, address: str) -> bool:
+        """Return True if no datagram can go to an address, because it has only IPv4 and the port of
+        this node only IPv6, or the other way round."""
+        return self._resolver.is_of_other_family(address)
+
+    def update_description(self, **changes: Any) -> None:
+        """Change what this node publishes about itself."""
+        self._obey(self._swim.update_description(self._clock.seconds(), **changes))
+
+    def count_lost_datagrams(self) -> None:
+        """Count the datagrams that came too fast, and update `is_flooded`. Call this regularly.
+
+        A single loss is no flood. It also happens if this process stands still for a while.
+        """
+        lost = _count_overflows(self.transport)
+        is_losing = lost > self.dropped["overflow"]
+        self.is_flooded = is_losing and self._was_losing
+        self._was_losing = is_losing
+        self.dropped["overflow"] = lost
+
+    def _give_way(self) -> None:
+        """Let the reactor do other work before it reads the next datagrams.
+
+        Twisted reads until no datagram is left, or until it has 256 KiB. A flood of small or empty
+        datagrams could keep it there for ever.
+        """
+        port = self.transport
+        if isinstance(port, Port):
+            port.maxThroughput = 0
+            self._clock.callLater(0, setattr, port, "maxThroughput", Port.maxThroughput)
+
+    # Carrying out the machine's effects.
+
+    def _note(self, origin: MemberId, now: float) -> None:
+        if self._swim.member(origin.name) is not None:
+            self.heard[origin.name] = now
+
+    def _obey(self, effects: list[Effect]) -> None:
+        if self._stopped:
+            return
+        for effect in effects:
+            if isinstance(effect, Reminded):
+                self._host.reminded(effect)  # It matters most while the disk fails.
+                continue
+            kept = isinstance(effect, PersistIncarnation | MemberChanged | GossipStopped)
+            if kept or len(self._pending) < PENDING_MAX:
+                self._pending.append(effect)
+            else:
+                self.dropped["unsendable"] += 1
+        self._pump()
+
+    def _pump(self) -> None:
+        while self._pending and not self._persisting:
+            effect = self._pending.popleft()
+            try:
+                self._do(effect)
+            except Exception:
+                log.failure("A step of the gossip protocol failed")
+        self._arm()
+
+    def _do(self, effect: Effect) -> None:
+        match effect:
+            case SendDatagram():
+                self._send(effect)
+            case PersistIncarnation():
+                self._persisting = True
+                if self._persisting_since is None:
+                    self._persisting_since = self._clock.seconds()
+                saved = self._host.save_incarnation(effect.incarnation)
+                saved.addCallbacks(
+                    self._persisted,
+                    self._not_persisted,
+                    callbackArgs=(effect.incarnation,),
+                    errbackArgs=(effect,),
+                )
+            case PersistMembers():
+                self._host.save_members(effect)
+            case ProbeByStream():
+                asked = self._host.probe(effect)
+                asked.addCallback(self._streamed, effect.number)
+                asked.addErrback(_unforeseen)
+            case ExchangeState():
+                answered = self._host.exchange_state(effect, self.state())
+                answered.addCallbacks(
+                    self.receive_state, lambda _: None, callbackArgs=(effect.address,)
+                )
+                answered.addErrback(_unforeseen)
+            case MemberChanged():
+                self._host.member_changed(effect)
+            case OperatorNotice():
+                self._host.log_notice(effect)
+            case ReminderEnded() if effect.number in self._reminders:
+                self._reminders[effect.number].callback(None)
+            case GossipStopped():
+                self._host.gossip_stopped(effect)
+
+    def _send(self, effect: SendDatagram) -> None:
+        where = self._resolver.now(effect.address)
+        if where is None:
+            return  # The name is still being looked up. A datagram may be lost.
+        data = self._codec.encode(effect.message)
+        self.packets["out", KINDS[type(effect.message)]] += 1
+        self.bytes["out"] += len(data)
+        transport: Any = self.transport
+        try:
+            transport.write(data, where)
+        except (OSError, ValueError, OverflowError) as error:
+            # The port or the kind of address is not usable. That is no worse than a lost datagram.
+            self.dropped["unsendable"] += 1
+            log.debug(
+                "A datagram to {where} could not be sent: {error}",
+                where=effect.address,
+                error=error,
+            )
+
+    def _streamed(self, outcome: Outcome, number: int) -> None:
+        self._obey(self._swim.stream_probe_ended(self._clock.seconds(), number, outcome))
+
+    def _persisted(self, _: None, incarnation: int) -> None:
+        self._persist_fault.succeeded()
+        self._persisting_since = None
+        if self._swim.me.incarnation == incarnation:
+            self._durable = self._swim.me
+        self._go_on()
+
+    def _go_on(self) -> None:
+        self._persisting = False
+        if not self._stopped:
+            self._pump()
+
+    def _not_persisted(self, failure: Failure, effect: PersistIncarnation) -> None:
+        """Try again later. Until the incarnation is on disk, nothing after it may be sent."""
+        if self._stopped:
+            return
+        self._persist_fault.failed(failure)
+        self._pending.appendleft(effect)
+        self._clock.callLater(PERSIST_AGAIN_S, self._go_on)
+
+    def _arm(self) -> None:
+        wake_at = NEVER if self._persisting else self._swim.wake_at
+        if self._timer is not None and self._timer.active():
+            if wake_at == NEVER:
+                self._timer.cancel()
+                return
+            delay = max(wake_at - self._clock.seconds(), 0)
+            if abs(self._timer.getTime() - (self._clock.seconds() + delay)) > 0.001:
+                self._timer.reset(delay)
+        elif wake_at != NEVER:
+            delay = max(wake_at - self._clock.seconds(), 0)
+            self._timer = self._clock.callLater(delay, self._tick)
+
+    @timed
+    def _tick(self) -> None:
+        self._obey(self._swim.tick(self._clock.seconds()))
+
+
+def _count_overflows(port: object) -> int:
+    """Return how many datagrams the kernel has dropped, because nobody read them in time."""
+    if isinstance(port, Port) and sys.platform == "linux":
+        with suppress(OSError):  # Linux before 4.12 does not count them.
+            told = port.socket.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 36)
+            return int(struct.unpack("9I", told)[-1])
+    return 0
+
+
+def _unforeseen(failure: Failure) -> None:
+    log.failure("A step of the gossip protocol failed", failure=failure)
+
+
+_SAID = {
+    "udp_blocked": "{name} answers over TCP but not over UDP.",
+    "name_contended": "Another live node at {detail} is named {name!r} too. This node waits for it "
+    "to go. Give each node its own node.name.",
+    "other_cluster": "{name} belongs to cluster {detail!r}. Take it out of cluster.seeds.",
+    "refuted": "Other members reported this node as {name} ({detail}). It has told them that "
+    "it is up.",
+    "stalled": "This process did not run for {detail} s. Its host may be overloaded.",
+}
+"""The log line for each code of an `OperatorNotice`."""
+
+
+_WORDS = {
+    "joined": "is a member of this cluster",
+    "changed": "describes itself anew",
+    "suspected": "may be away",
+    "cleared": "is not away",
+    "failed": "is away",
+    "reaped": "is not known any more",
+}
+"""The log's words for each event."""
+
+
+@attrs.frozen
+class MemberEvent:
+    """A change of a member, as shown in the log and in `/v1/cluster`."""
+
+    at: float
+    """Wall-clock time in seconds since 1970."""
+    member: str
+    event: str
+    cause: str
+
+    def write(self, me: str, *, is_one_of_several: bool) -> None:
+        """Write the event to the log of the member `me`."""
+        # Most doubts are over in a moment. If not, the member's death gets a line.
+        is_doubt = self.event in ("changed", "suspected", "cleared")
+        # The processes of a host share one log, and people think of hosts.
+        is_of_process = is_one_of_several and self.event in ("failed", "returned")
+        is_news = is_first(me) and (is_first(self.member) or is_of_process)
+        name = spoken_process(self.member) if is_of_process else self.member
+        level = log.info if is_news and not is_doubt else log.debug
+        words = _WORDS.get(self.event, self.event)
+        level("{name} {words} ({cause})", name=name, words=words, cause=self.cause)
+
+
+def log_notice(notice: OperatorNotice) -> None:
+    """Write a notice for operators to the log."""
+    # A few lost datagrams are no fault. If UDP stays blocked, that is a problem of its own.
+    is_harmless = notice.code == "udp_blocked" or (
+        notice.code == "stalled" and float(notice.detail) < STALLED_S
+    )
+    level = log.debug if is_harmless else log.warn
+    level(_SAID[notice.code], name=notice.name, detail=notice.detail)

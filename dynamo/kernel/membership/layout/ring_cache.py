@@ -1,0 +1,50 @@
+"""A cache of the rings of the latest layouts, which are built outside the reactor's thread.
+
+Placing the partitions takes from 50 ms to some seconds. In the reactor's thread this would delay
+every request.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.runtime.worker_threads import Run
+
+KEPT = 4
+"""Number of rings kept. Two successive layouts have up to three."""
+
+
+class RingCache:
+    """The rings by their members.
+
+    They have as many partitions and copies as `none`, an empty ring. `aside` runs a long
+    computation, in another thread if the node has one.
+    """
+
+    def __init__(self, none: Ring, aside: Run) -> None:
+        self._none = none
+        self._aside = aside
+        self._built: dict[tuple[RingMember, ...], Ring] = {}
+
+    async def prepare(self, layout: Layout) -> None:
+        """Build the rings of a layout, so that `get` returns them at once."""
+        for members in filter(None, (layout.members, layout.second_members)):
+            if members not in self._built:
+                self._keep(members, await self._aside(partial(self._build, members)))
+
+    def get(self, members: tuple[RingMember, ...]) -> Ring:
+        """Return the ring of these members. If it was not prepared, build it now."""
+        ring = self._built.get(members) or self._build(members)
+        self._keep(members, ring)
+        return ring
+
+    def _build(self, members: tuple[RingMember, ...]) -> Ring:
+        return Ring(members, self._none.partitions, self._none.copies)
+
+    def _keep(self, members: tuple[RingMember, ...], ring: Ring) -> None:
+        self._built.pop(members, None)
+        self._built[members] = ring
+        if len(self._built) > KEPT:
+            del self._built[next(iter(self._built))]

@@ -1,0 +1,138 @@
+"""The changes of the ring that operators ask for: a host leaves, or a dead one is removed.
+
+A request applies to the member's place in the ring at the time of the request. If others change
+that place first, nothing happens. So a request that arrives late or twice undoes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Literal
+
+import attrs
+
+from dynamo.errors import Refused
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import Liveness
+from dynamo.kernel.membership.layout.service import LayoutService, Make
+from dynamo.kernel.ring.layout.change_plan import refusal_reason
+from dynamo.kernel.ring.layout.layout import (
+    Layout,
+    count_hosts,
+    keeps_majorities,
+    on_host,
+    with_member,
+    without,
+)
+
+PATIENCE_S = 5.0
+"""Seconds for which a change is tried until a majority of the members agrees."""
+
+
+@attrs.define(eq=False)
+class RingChanges:
+    """The `RingChangeControl` of a running node."""
+
+    layouts: LayoutService
+    liveness: Callable[[], Mapping[str, Liveness]]
+    """Returns the liveness of each member by name."""
+    copies: Callable[[], int]
+    """Returns the highest number of copies that a bucket asks for."""
+
+    def acked_layout(self, name: str) -> int:
+        return self.layouts.acked_layout(name)
+
+    def is_awaited(self, name: str) -> bool:
+        return self.layouts.is_awaited(name)
+
+    def missing_members(self) -> list[str]:
+        return self.layouts.missing_members()
+
+    def waits_for(self) -> list[str]:
+        return self.layouts.waits_for()
+
+    def report_synced(self, version: int) -> None:
+        self.layouts.report_synced(version)
+
+    async def leave(self, *, force: bool = False) -> Layout:
+        return await self._take_out("leave", host_of(self.layouts.me.name), force)
+
+    async def remove(self, name: str, *, force: bool = False) -> Layout:
+        return await self._take_out("remove", name, force)
+
+    async def cancel_leave(self) -> Layout:
+        host = host_of(self.layouts.me.name)
+
+        def make(base: Layout) -> Layout | None:
+            if base.stage == "going" or not base.in_ring(host):
+                raise Refused(
+                    "change_under_way",
+                    f"{host} has handed over all its data, so its leave cannot be cancelled. "
+                    "It can join again with an empty data_dir.",
+                )
+            own = on_host(base.next_members, host) or on_host(base.members, host)
+            return base.change(with_member(base.next_members, *own))
+
+        return await self.layouts.propose(self._as_it_was(host, make), PATIENCE_S)
+
+    async def _take_out(self, kind: Literal["leave", "remove"], name: str, force: bool) -> Layout:
+        def make(base: Layout) -> Layout | None:
+            if kind == "remove" and self.layouts.trackers.can_drop_old_ring(base, name):
+                if not base.in_ring(name):
+                    return base.finish()  # The member was leaving, and only the old ring has it.
+                base = base.without_old_ring()
+            copies, me = self.copies(), self.layouts.me.name
+            why = refusal_reason(kind, name, base, self.liveness(), copies, me, force=force)
+            if why is not None:
+                raise why
+            staying = without(base.next_members, name)
+            if not keeps_majorities(
+                min(copies, len(base.hosts)), min(copies, count_hosts(staying))
+            ):
+                raise Refused("change_under_way", _too_many_leave(name, base))
+            return base.change(staying, removed=name if kind == "remove" else "")
+
+        return await self.layouts.propose(self._as_it_was(name, make), PATIENCE_S)
+
+    def _as_it_was(self, name: str, make: Make) -> Make:
+        """Return `make` with a check that raises `Refused` if the member's place in the ring has
+        changed."""
+        asked = last = self.layouts.layout
+        proposed: Layout | None = None
+
+        def make_unless_moved(base: Layout) -> Layout | None:
+            nonlocal last, proposed
+            if base == proposed:
+                return None  # The change was decided, but the answer was lost.
+            if not _keeps_place(name, last, base):
+                raise Refused(
+                    "ring_changed",
+                    f"Since this request the ring has changed from layout {asked.version} to "
+                    f"{base.version}, and with it the place of {name}. Nothing more was done. GET "
+                    "/v1/cluster shows the present state.",
+                )
+            last, proposed = base, make(base)
+            return proposed
+
+        return make_unless_moved
+
+
+def _too_many_leave(name: str, layout: Layout) -> str:
+    """Return why a member cannot be taken out while others leave."""
+    others = [f"`dynamo ring cancel {n}`" for n in layout.hosts if layout.leaves_by_itself(n)]
+    # They may wait for this very member.
+    stay = f" Or let them stay first: {', '.join(others)}." if others else ""
+    return (
+        f"Other members are leaving already. Without {name} as well, data that only these members "
+        f"hold would be lost. Try again when they have left.{stay}"
+    )
+
+
+def _keeps_place(name: str, before: Layout, after: Layout) -> bool:
+    """Return True if a member certainly has the same place in both layouts and in any between
+    them."""
+    places = [
+        (at.in_ring(name), name in {m.name for m in at.next_members}) for at in (before, after)
+    ]
+    # With more than one step between the layouts, this node cannot know what was in between.
+    return places[0] == places[1] and after.version <= before.version + 1

@@ -1,0 +1,314 @@
+"""The progress of the members with the present layout, as they report it by gossip.
+
+While the ring changes, any news from a member may mean that all members are ready. So the member
+that was last found not ready is checked first. In a large cluster most checks end there.
+
+A member may be up and unable to follow, because its port is closed or its disk is full. After a few
+seconds it counts as down. It recovers its data later, like a member that was away.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from shlex import quote
+from typing import NamedTuple, Protocol
+
+from dynamo.kernel.gossip.swim.member import MemberRecord
+from dynamo.kernel.hosts import belongs_to, by_host
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.ring.layout.data_requirements import owners_left_behind, owners_without_data
+from dynamo.kernel.ring.layout.layout import Lack, Layout, describe_waiting, missing_step
+from dynamo.kernel.ring.ring import Ring
+from dynamo.log import make_logger
+from dynamo.text.phrases import spoken_names
+
+PATIENCE_S = 5.0
+"""Seconds for which a change must wait for the same reason before the reason is logged."""
+
+FOLLOW_S = 3.0
+"""Seconds for which each layout waits even for a member that is hindered. It may still learn the
+layout and end its older requests."""
+
+ASK_S = 2.0
+"""Seconds between two questions to a member that holds a layout up, for each 100 members."""
+
+log = make_logger()
+
+
+class LocalProgress(NamedTuple):
+    """This node's own progress."""
+
+    acked_layout: int
+    """The layout version that all requests of this node use."""
+    synced_layout: int
+    """The latest version for which this node holds all the data it has to hold."""
+    ring: Ring
+    """The ring that reads use."""
+    second_ring: Ring | None
+    """The second ring of the present layout, or None."""
+
+
+class TrackerHost(Protocol):
+    """The knowledge about members and buckets that the trackers need."""
+
+    def record(self, name: str) -> MemberRecord | None:
+        """Return the record of another member as gossip knows it, or None."""
+
+    def copy_counts(self) -> frozenset[int]:
+        """Return the different numbers of copies that buckets ask for. Empty if there is no
+        bucket."""
+
+    def hindrance(self, name: str) -> str:
+        """Return why a member that is up cannot follow a change of the ring, or ""."""
+
+    def ask_again(self, name: str) -> None:
+        """Ask a member how it is, so that `hindrance` is up to date."""
+
+
+class UpdateTrackers:
+    """The progress of all members. `mine()` returns that of this node, whose name is `me`."""
+
+    def __init__(self, me: str, known: TrackerHost, mine: Callable[[], LocalProgress]) -> None:
+        self._me = me
+        self._known = known
+        self._mine = mine
+        self._untaken_of: tuple[object, tuple[str, ...]] = (None, ())
+        """The last result of `_untaken`, with what it was computed from."""
+        self._left_behind_of: tuple[object, tuple[str, ...]] = (None, ())
+        """The same for `left_behind`."""
+        self._looked: tuple[int, float] = (0, 0.0)
+        """A layout version, and the time at which `log_waiting` last looked for a reason."""
+        self._why = self._told = ""
+        self._last = {"use": "", "ready": ""}
+        """The member that was last found not ready, for each kind of check."""
+        self._began: tuple[int, float] = (0, 0.0)
+        """A layout version, and the time at which `follow` first saw it."""
+        self._overdue = 0
+        """The latest layout version that has waited `FOLLOW_S` seconds."""
+        self._asked_at = 0.0
+
+    def follow(self, layout: Layout, now: float) -> None:
+        """Note how long a layout has waited, and ask the member that holds it up. Call it
+        regularly, with the time in seconds."""
+        if self._began[0] != layout.version:
+            self._began = (layout.version, now)
+        if now < self._began[1] + FOLLOW_S:
+            return
+        self._overdue = layout.version
+        if now >= self._asked_at + ASK_S * max(1, len(layout.members) / 100):
+            self._asked_at = now
+            if not self.is_acked_by_all(layout):
+                self._known.ask_again(self._last["use"])
+            elif not self._are_ready(layout):
+                self._known.ask_again(self._last["ready"])
+
+    def acked_layout(self, name: str) -> int:
+        """Return the layout version that all requests of a member use, or 0 if it is unknown."""
+        if name == self._me:
+            return self._mine().acked_layout
+        record = self._known.record(name)
+        return record.layout if record is not None else 0
+
+    def synced_layout(self, name: str) -> int:
+        """Return the latest layout version for which a member holds all the data it has to hold."""
+        if name == self._me:
+            return self._mine().synced_layout
+        record = self._known.record(name)
+        return record.synced if record is not None else 0
+
+    def is_running(self, name: str) -> bool:
+        """Return True if a member is believed to be up."""
+        record = self._known.record(name)
+        return name == self._me or (record is not None and record.is_running)
+
+    def is_awaited(self, layout: Layout, name: str) -> bool:
+        """Return True if a layout waits for a member, because it is up and can follow."""
+        if name == self._me:
+            return True
+        is_overdue = self._overdue == layout.version
+        return self.is_running(name) and not (is_overdue and self._known.hindrance(name))
+
+    def can_agree(self, layout: Layout) -> bool:
+        """Return True if enough members are up to decide on a layout.
+
+        This node's own vote may not count, so either a majority without it or all members are
+        needed. A proposal that cannot be decided would only disturb those of others.
+        """
+        names = [name for name in layout.hosts if name != self._me]
+        there = sum(self.is_running(name) for name in names)
+        return there == len(names) or there >= majority(len(layout.hosts))
+
+    def is_acked_by_all(self, layout: Layout) -> bool:
+        """Return True if all live members use this layout."""
+        return not self._any("use", layout, lambda n: self._is_behind(layout, n))
+
+    def lagging_members(self, layout: Layout) -> list[str]:
+        """Return the live members that still use an earlier layout. After one more change their
+        requests would be refused.
+
+        A member that has just started has not reported its layout yet, and is not included.
+        """
+        names = layout.names()
+        return [name for name in names if self._is_behind(layout, name) and self.acked_layout(name)]
+
+    def can_advance(self, layout: Layout) -> bool:
+        """Return True if the next step of a change can be taken."""
+        if not self._are_ready(layout) or self.left_behind(layout):
+            return False
+        return not self._untaken(layout)
+
+    def can_drop_old_ring(self, layout: Layout, gone: str) -> bool:
+        """Return True if the old ring only waits for owners that are down, and the host `gone`
+        has one of them."""
+        waits = layout.stage == "going" and self._are_ready(layout)
+        return waits and any(belongs_to(name, gone) for name in self.left_behind(layout))
+
+    def missing_members(self, layout: Layout) -> list[str]:
+        """Return the members that are down or hindered, and without which a change cannot go on."""
+        return sorted({name for names in self._missing(layout).values() for name in names})
+
+    def waits_for(self, layout: Layout) -> list[str]:
+        """Return sentences that say why the next step of a change is not taken yet."""
+        waits = [
+            " ".join([why.format(spoken_names(hosts)), *map(self._remedy, hosts.items())])
+            for why, names in self._missing(layout).items()
+            if (hosts := by_host(names))
+        ]
+        if any(map(layout.in_ring, self.missing_members(layout))):
+            return waits  # The others may only wait for that owner, so their names would mislead.
+        lacks = ((name, self._lack(layout, name)) for name in layout.names())
+        return [*waits, *describe_waiting(layout, lacks)]
+
+    def _missing(self, layout: Layout) -> dict[str, list[str]]:
+        """Return the members that `missing_members` names, by a sentence with their reason."""
+        if layout.stage == "steady":
+            return {}
+        lacks = {name: self._lack(layout, name) for name in layout.names()}
+        absent = [name for name, lack in lacks.items() if lack == "presence"]
+        leavers = [name for name in absent if layout.in_ring(name)]
+        if "data" in lacks.values():
+            leavers += [
+                name
+                for name in lacks
+                if layout.leaves_by_itself(name) and not self.is_running(name) and not lacks[name]
+            ]
+        untaken = self._untaken(layout)
+        found = {
+            "{} must be there to join.": [name for name in absent if not layout.in_ring(name)],
+            "{} must hand over data before leaving.": leavers,
+            "Only {} can take over some of the data.": (
+                [] if any(self.is_awaited(layout, name) for name in untaken) else list(untaken)
+            ),
+            "Without {}, most owners of some files are missing.": list(self.left_behind(layout)),
+        }
+        named: set[str] = set()
+        for why, names in found.items():  # One reason is enough for each member.
+            found[why] = [name for name in names if name not in named]
+            named.update(names)
+        return {why: names for why, names in found.items() if names}
+
+    def _remedy(self, missing: tuple[str, tuple[str, ...]]) -> str:
+        """Return what an operator can do about a host, whose `missing` members hold a change up."""
+        host, (name, *_) = missing
+        if not self.is_running(name) and self.is_running(host):
+            return f"Its process {name} is down. The log of {host} says why."
+        if not self.is_running(name):
+            return (
+                f"{host} is down. Start it again. If it is gone for good, remove it, which loses "
+                f"the files that no other node has: `dynamo ring remove {quote(host)}`."
+            )
+        return f"{name} is up, but {self._known.hindrance(name)}. `dynamo doctor` says what to do."
+
+    def log_waiting(self, layout: Layout, now: float) -> None:
+        """Log why a change does not go on, if the reason has lasted. Call it regularly, with the
+        time in seconds."""
+        if self._looked[0] != layout.version:
+            self._looked, self._why, self._told = (layout.version, now), "", ""
+        if now < self._looked[1] + PATIENCE_S:
+            return
+        self._looked = (layout.version, now)
+        before, self._why = self._why, " ".join(self.waits_for(layout))
+        # A reason is logged once, and only if it was the same at the last look.
+        if self._why and self._why == before != self._told:
+            self._told = before
+            log.info("The ring does not change yet: {why}", why=before)
+
+    def left_behind(self, layout: Layout) -> tuple[str, ...]:
+        """Return owners that may go on with the old ring on their own, or (). The change waits
+        until enough of them are back.
+
+        A member may go down before it learns that reads have switched. So the old ring stays until
+        enough of its owners have said that they use the new one.
+        """
+        mine, going = self._mine(), layout.stage == "going"
+        if layout.stage == "steady" or mine.second_ring is None:
+            return ()
+        follows = frozenset(
+            [
+                name
+                for name in layout.names()
+                if self.is_awaited(layout, name) or self._uses_while_going(layout, name)
+            ]
+        )
+        # The result is kept for the same reason as in `_untaken`.
+        case = (layout.version, self._known.copy_counts(), follows)
+        if self._left_behind_of[0] != case:
+            behind = owners_left_behind(
+                mine.second_ring if going else mine.ring,
+                mine.ring if going else mine.second_ring,
+                case[1],
+                removed=layout.removed,
+                follows=follows.__contains__,
+            )
+            self._left_behind_of = case, behind
+        return self._left_behind_of[1]
+
+    def _uses_while_going(self, layout: Layout, name: str) -> bool:
+        return layout.stage == "going" and self.acked_layout(name) >= layout.version
+
+    def _are_ready(self, layout: Layout) -> bool:
+        """Return True if no member lacks anything for the next step."""
+        return not self._any("ready", layout, lambda n: self._lack(layout, n) != "")
+
+    def _is_behind(self, layout: Layout, name: str) -> bool:
+        return self.acked_layout(name) < layout.version and self.is_awaited(layout, name)
+
+    def _lack(self, layout: Layout, name: str) -> Lack:
+        there = self.is_awaited(layout, name)
+        if layout.role(name) == "joining":
+            # Nobody needs its data, so it would only take copies away if it cannot keep them.
+            there = there and not self._known.hindrance(name)
+        uses, synced = self.acked_layout(name), self.synced_layout(name)
+        return missing_step(layout, name, there=there, uses=uses, synced=synced)
+
+    def _untaken(self, layout: Layout) -> tuple[str, ...]:
+        """Return the pending owners of a partition whose data none of them has pulled yet. The
+        change waits until one of them is up."""
+        mine = self._mine()
+        if layout.stage != "coming" or mine.second_ring is None:
+            return ()
+        names, copy_counts = layout.names(), self._known.copy_counts()
+        synced = frozenset([n for n in names if self.synced_layout(n) >= layout.version])
+        there = frozenset([n for n in names if self.is_awaited(layout, n)])
+        # Comparing two rings is slow, so the result is kept until one of these values changes.
+        case = (layout.version, copy_counts, synced, there)
+        if self._untaken_of[0] != case:
+            missed = owners_without_data(
+                mine.ring,
+                mine.second_ring,
+                copy_counts,
+                removed=layout.removed,
+                there=there.__contains__,
+                synced=synced.__contains__,
+            )
+            self._untaken_of = case, missed
+        return self._untaken_of[1]
+
+    def _any(self, what: str, layout: Layout, holds: Callable[[str], bool]) -> bool:
+        """Return True if `holds` is true for any member. Check the member first for which it last
+        was."""
+        last = self._last[what]
+        if last and layout.knows(last) and holds(last):
+            return True
+        self._last[what] = next((name for name in layout.names() if holds(name)), "")
+        return self._last[what] != ""

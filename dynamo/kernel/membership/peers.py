@@ -1,0 +1,655 @@
+"""The knowledge of this node about each other member, and the handshake with a member.
+
+Gossip only tells that a member is up. Before the store relies on the member, both must know the
+same bucket states. This node must also know whether the member keeps hints for it. So it asks the
+member over peer HTTP and exchanges bucket states with it. It does so when the member appears, after
+a request to it has failed, and when this node may have missed something.
+
+The outcome is the member's standing (`dynamo.kernel.gossip.swim.standing`). News about a member
+changes only what follows from that member, because in a large cluster there can be news of all at
+once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
+from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
+from dynamo.kernel.gossip.swim.standing import Sign, Standing
+from dynamo.kernel.hosts import hosts_of, is_first
+from dynamo.kernel.interfaces import MemberStatus, Peer
+from dynamo.kernel.membership.bucket_exchange import fetch_buckets, send_buckets
+from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.ring.layout.layout import NONE, Layout
+from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.log import make_logger
+from dynamo.text.phrases import spoken_names
+
+RETRY_S = 0.5
+"""Seconds until a failed handshake is tried again."""
+REASK_S = 0.25
+"""Seconds until a member is asked again that keeps hints for this node or has no actor yet."""
+SOON_S = 0.001
+"""A shorter wait is no wait. Rounding may leave a little that no clock can measure."""
+DOUBT_S = 1.0
+"""Least time in seconds for which a member is not relied on after a request to it failed."""
+UNREACHABLE_AFTER = 3
+"""A member is unreachable when it has been silent over TCP for so many times the limit of one
+question."""
+TROUBLE_S = 5.0
+"""Seconds until a member is asked again that is hindered, or whose bucket states the disk of this
+node has refused."""
+AT_ONCE = 64
+"""Number of handshakes that may run at the same time. Each one takes a connection, and a node that
+starts in a large cluster has to ask very many members."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class PeerState:
+    """Everything this node knows about one other member."""
+
+    member: MemberRecord
+    """The member's record, as gossip knows it."""
+    replica: Peer
+    info: NodeInfo | None = None
+    """The last answer of the member about itself, or None."""
+    standing: Standing = Standing.AWAY
+    """Whether this node may use the member. Only `PeerTable` changes it."""
+    failing_since: float | None = None
+    """Time since which the member has answered nothing over TCP, or None."""
+    failure: str = ""
+    """The reason why the last handshake failed, or "" if it did not."""
+    asked: bool = False
+    """True if a handshake was tried since the member appeared, and since this node may last have
+    missed something. It may have failed."""
+    stopped_without_hints: bool = False
+    """True if the member kept no hints for this node when it was stopped, and has not answered
+    since its return."""
+    silent: bool = False
+    """True if the member got the last question but did not answer."""
+    asking: Deferred[None] | None = None
+    """Fires when the running handshake ends. None if there is none."""
+    timer: IDelayedCall | None = None
+    """Begins the next handshake."""
+    appeared: int = 0
+    """Number of times that the member has appeared or come back."""
+    missed: int = 0
+    """Number of times that this node may have missed something, because it stood still or other
+    members suspected it."""
+    doubted_until: float = 0.0
+    """Time until which the member is not relied on, because a request to it failed."""
+    speaks: tuple[int, int] | None = None
+    """The versions of the protocol that the member speaks, as in `NodeInfo`. None if unknown."""
+    problem: str = ""
+    """The reason why the member cannot belong to this cluster, or "" if it can."""
+    revision: int = 0
+    """The value of `PeerTable.revision` at the last news about the member."""
+    told_time: tuple[float, float] = (0.0, 0.0)
+    """Times of the last question for the member's `NodeInfo` and of its answer, by this node's
+    monotonic clock."""
+
+    @property
+    def is_running(self) -> bool:
+        """True if gossip believes the member to be up."""
+        return self.member.is_running
+
+    @property
+    def hindrance(self) -> str:
+        """The reason why a member that is up cannot follow a change of the ring, or ""."""
+        if self.standing is Standing.UNREACHABLE:
+            return f"TCP connections to its port {self.member.address} fail"
+        return self.info.moved.hindrance if self.info is not None and self.is_running else ""
+
+    def clock_ahead(self, wall: float, now: float) -> float:
+        """Return the least number of seconds by which the member's clock is ahead, negative if
+        behind.
+
+        `wall` and `now` are the times of this node's wall clock and monotonic clock. The member
+        read its clock at an unknown moment between the question and the answer.
+        """
+        if self.info is None or not self.info.time:
+            return 0.0
+        began, ended = self.told_time
+        ahead = self.info.time - wall + now
+        return nearest_to_zero(ahead - ended, ahead - began)
+
+    @property
+    def lacks_actor(self) -> bool:
+        """True if the member has not yet told the actor under which it writes."""
+        return self.info is None or not self.info.actor
+
+    def can_join(self, layout: Layout) -> bool:
+        """Return True if the member has an actor, and uses exactly this layout."""
+        is_named = self.standing.is_greeted and not self.lacks_actor
+        return is_named and self.member.layout == layout.version
+
+
+class PeerTable:
+    """The other members by name, with the handshakes between them and this node.
+
+    `about_me()` returns this node's `NodeInfo`. `timeout` is the limit for one question, in
+    seconds. `complain(name)` tells a member that its TCP port does not answer. `learnt(name)` is
+    called when this node knows all that a member knew when `ask_all_again` was last called.
+    """
+
+    def __init__(
+        self,
+        *,
+        about_me: Callable[[], NodeInfo],
+        protocol: ProtocolVersions,
+        clock: IReactorTime,
+        buckets: BucketTable,
+        remote: Callable[[str, str], Peer],
+        timeout: float,
+        changed: Callable[[PeerState | None], None],
+        settled: Callable[[str], None],
+        learn: Callable[[Peer, NodeInfo], Awaitable[None]],
+        complain: Callable[[str], None] = lambda name: None,
+        learnt: Callable[[str], None] = lambda name: None,
+    ) -> None:
+        self._complain, self._learnt = complain, learnt
+        self._learn = learn
+        """Called with a peer and its `NodeInfo`. Takes over the peer's layout if that is later."""
+        self._mine, self._protocol = about_me(), protocol
+        self.name = self._mine.name
+        self._clock = clock
+        self._buckets = buckets
+        self._remote = remote
+        self._timeout = timeout
+        self._changed = changed
+        """Called when a member has changed, or with None when any of them may have."""
+        self._settled = settled
+        """Called with the name of a member that has become ready after a greeting, or
+        unreachable."""
+        self._stopped = False
+        self._turns = DeferredSemaphore(AT_ONCE)
+        self.by_name: dict[str, PeerState] = {}
+        self.revision = 0
+        """Number of times that there was news about any member."""
+        self.standings_changed = 0
+        """Number of times that a standing or the layout has changed."""
+        self._layout = NONE
+        self._holders: set[str] = set()
+        """Names of the members that hold hints for this node, or may hold some."""
+        self._sorted_holders: tuple[str, ...] | None = ()
+        """The same names, sorted. None if they have changed since they were last asked for."""
+        self.unmet: set[str] = set()
+        """Names of the members that are up, and that this node has not tried to ask since they
+        appeared or it was away. They may know newer states of buckets and keys."""
+
+    def stop(self) -> None:
+        """Start no more handshakes."""
+        self._stopped = True
+
+    def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
+        """Store what gossip says about a member. If the member has `appeared`, a handshake must
+        follow before it is relied on."""
+        known = self.by_name.get(member.name)
+        # At a new address there may be another process, so nothing known about the old one
+        # applies.
+        if known is None or known.member.address != member.address:
+            known = PeerState(member, self._remote(member.name, member.address))
+            self.by_name[member.name] = known
+        known.member = member
+        self._protocol.note_record(member)
+        self._revise(known)
+        if not member.is_running:
+            self.unmet.discard(member.name)
+            if known.standing.is_greeted:
+                known.stopped_without_hints = _stops(known) and member.name not in self._holders
+            self._apply(known, Sign.WENT)
+            return known
+        if appeared or known.standing is Standing.AWAY:
+            known.appeared += 1
+            known.doubted_until, known.failing_since = 0.0, None
+            self.unmet.add(member.name)
+            self._apply(known, Sign.APPEARED)
+        if member.liveness is Liveness.SUSPECT:
+            self._apply(known, Sign.FAILED)
+        self._note_hints(known)
+        # A suspect that was greeted is asked again when it has refuted.
+        is_cleared = known.standing is Standing.DOUBTED and member.liveness is Liveness.ALIVE
+        if is_cleared or not known.standing.is_greeted or known.lacks_actor:
+            self.handshake(known)
+        return known
+
+    def standing(self, name: str) -> Standing:
+        """Return whether this node may use another member."""
+        known = self.by_name.get(name)
+        return Standing.AWAY if known is None else known.standing
+
+    def note_failure(self, known: PeerState) -> None:
+        """Rely on a member no longer, because a request to it has failed."""
+        known.doubted_until = self._clock.seconds() + DOUBT_S
+        if known.standing is Standing.READY:
+            self._apply(known, Sign.FAILED)
+            self._ask_later(known, DOUBT_S)
+
+    def use_layout(self, layout: Layout) -> None:
+        """Take over a new layout, by which other members may hold hints for this node."""
+        self._layout = layout
+        self.standings_changed += 1
+        for known in self.by_name.values():
+            self._note_hints(known)
+
+    def hint_holders(self) -> tuple[str, ...]:
+        """Return the sorted names of the members that hold hints for this node, or may hold
+        some."""
+        if self._sorted_holders is None:
+            self._sorted_holders = tuple(sorted(self._holders))
+        return self._sorted_holders
+
+    def _apply(self, known: PeerState, *signs: Sign) -> None:
+        """Change the standing of a member by these signs."""
+        before = known.standing
+        for each in signs:
+            known.standing = known.standing.after(each)
+        self._note_hints(known)
+        if known.standing is before:
+            return
+        self.standings_changed += 1
+        if Standing.UNREACHABLE in (before, known.standing):
+            self._revise(known)
+        # A member that stops still answers what it has received.
+        if before.is_asked and not known.standing.is_asked and not _stops(known):
+            self._clock.callLater(0, known.replica.give_up)
+
+    def _note_hints(self, known: PeerState) -> None:
+        name = known.member.name
+        # At a new address the member has another `PeerState`.
+        if self.by_name.get(name) is known and self._holds_hints(known) != (name in self._holders):
+            self._holders ^= {name}
+            self._sorted_holders = None
+
+    def expect_hints_from_all(self) -> None:
+        """Ask every member again whether it keeps hints for this node.
+
+        Others suspected this node or held it dead, so any member may have stored hints for it.
+        This includes members that were always healthy in the eyes of this node.
+        """
+        for known in self.by_name.values():
+            known.asked = known.stopped_without_hints = False
+            self._note_hints(known)
+        self.ask_all_again()
+        self._changed(None)
+
+    def ask_all_again(self) -> None:
+        """Ask every member that is up what this node has missed.
+
+        An answer to an earlier question does not count. It may have waited in a socket.
+        """
+        for known in self.by_name.values():
+            known.missed += 1
+            if known.standing.is_asked:
+                self.unmet.add(known.member.name)
+                self.handshake(known)
+
+    def forget(self, name: str) -> None:
+        """Forget a member that is gone for good."""
+        self.by_name.pop(name, None)
+        self._protocol.forget(name)
+        self.unmet.discard(name)
+        self._holders.discard(name)
+        self._sorted_holders = None
+        self.revision += 1
+        self.standings_changed += 1
+
+    def record(self, name: str) -> MemberRecord | None:
+        """Return the member's record, as gossip knows it, or None."""
+        known = self.by_name.get(name)
+        return known.member if known is not None else None
+
+    def all_running(self, holds: Callable[[PeerState], bool]) -> bool:
+        """Return True if `holds` is true for every member that is up."""
+        return all(holds(known) for known in self.by_name.values() if known.is_running)
+
+    def have_all_told(self) -> bool:
+        """Return True if this new node has heard enough members to choose its actor.
+
+        A silent member may be the only one that knows an earlier actor of this node. But one that
+        stays unreachable counts as away, provided that at least as many have told what they know.
+        """
+        running = [known for known in self.by_name.values() if known.is_running]
+        asked = [known for known in running if known.standing.is_asked]
+        if any(known.info is None or known.problem for known in asked):
+            return False
+        if 2 * len(_hosts(asked)) < len(_hosts(running)):
+            return False
+        best = max((known.info.layout for known in asked if known.info), default=-1)
+        return all(
+            best >= min(known.member.layout, 1) for known in running if not known.standing.is_asked
+        )
+
+    def unreachable(self) -> list[PeerState]:
+        """Return the members that are up, and whose TCP port does not answer."""
+        return [k for k in self.by_name.values() if k.standing is Standing.UNREACHABLE]
+
+    def suspected(self) -> list[str]:
+        """Return the names of the members that are suspect now."""
+        return [n for n, k in self.by_name.items() if k.member.liveness is Liveness.SUSPECT]
+
+    def why_waiting(self, *, named: bool, joined: bool) -> str:
+        """Return a sentence that says why this node does not serve yet.
+
+        `named` is True if this node has an actor, and `joined` if gossip has found a cluster.
+        """
+        problem = self.release_problem()
+        if not named:
+            problems = (known.problem for known in self.by_name.values() if known.problem)
+            problem = next(problems, "")
+        if problem:
+            return f"A member {problem}."
+        if closed := [known.member.address for known in self.unreachable()]:
+            return f"TCP connections to {spoken_names(closed)} fail, although gossip passes."
+        if not joined and not self.by_name:
+            return "No seed has answered yet, and this node knows no other members."
+        return "Asking the other members for the layout, the buckets and the access keys."
+
+    def release_problem(self) -> str:
+        """Return the reason why the release of this node keeps it from joining, or "".
+
+        It is too new for a member, or too old for all. If only some members are newer, they have to
+        wait, so the nodes that fit to each other can go on.
+        """
+        oldest, newest = self._protocol.release
+        members = [
+            (known.speaks, known.problem)
+            for known in self.by_name.values()
+            if known.is_running and known.speaks is not None
+        ]
+        older = [problem for speaks, problem in members if speaks[1] < oldest]
+        newer = [problem for speaks, problem in members if newest < speaks[0]]
+        if older or (newer and len(newer) == len(members)):
+            return (older or newer)[0]
+        return ""
+
+    def founders(self, me: RingMember) -> list[RingMember]:
+        """Return the first members of the hosts that found a cluster, if this node has to start it.
+
+        That is the live host whose name comes first. The others must have an actor and no layout.
+        If any of this is not so, the result is empty. It is also empty if this node has heard of a
+        cluster whose members are away.
+        """
+        if self.absent_cluster():
+            return []
+        found = [me]
+        for known in self.by_name.values():
+            member, said = known.member, known.info
+            if known.standing.is_asked and member.layout and not is_first(member.name):
+                return []
+            if not known.standing.is_asked or not is_first(member.name):
+                continue
+            if said is None or not said.actor or known.problem or said.layout:
+                return []
+            if member.name < me.name:
+                return []
+            found.append(RingMember(member.name, member.zone, member.weight))
+        return found
+
+    def absent_cluster(self) -> list[str]:
+        """Return the names of the members that have a layout and are down or unreachable."""
+        return [
+            name
+            for name, known in self.by_name.items()
+            if known.member.layout and not known.standing.is_asked
+        ]
+
+    def joiners(self, layout: Layout) -> dict[RingMember, bool]:
+        """Return the first member of each live host that wants to join, and whether it can now.
+
+        A member that was removed is not returned, because it publishes its new role together with
+        the layout that removed it.
+        """
+        return {
+            RingMember(member.name, member.zone, member.weight): known.can_join(layout)
+            for known in self.by_name.values()
+            if known.standing.is_asked
+            and (member := known.member).role is Role.JOINING
+            and is_first(member.name)
+            and not known.problem
+            and not layout.knows(member.name)
+        }
+
+    def _revise(self, known: PeerState) -> None:
+        self.revision += 1
+        known.revision = self.revision
+
+    def listed(self, layout: Layout) -> list[PeerState]:
+        """Return the members that operators see: those that are up or have a part in the layout."""
+        return [
+            known
+            for name, known in self.by_name.items()
+            if known.is_running or layout.knows(name) or not layout.version
+        ]
+
+    def statuses(
+        self, layout: Layout, heard: Mapping[str, float], after: int = -1
+    ) -> list[MemberStatus]:
+        """Return the status of each listed member with news after revision `after`.
+
+        `heard` is the time at which each member last sent a message.
+        """
+        now, found = self._clock.seconds(), []
+        for known in self.listed(layout):
+            if known.revision > after:
+                name = known.member.name
+                since = round(now - heard[name], 3) if name in heard else None
+                member = known.member
+                if known.standing is Standing.UNREACHABLE:  # To people it "does not answer".
+                    member = member.with_liveness(Liveness.SUSPECT)
+                found.append(member_status(member, known.info, since, layout))
+        return found
+
+    def infos(self) -> list[NodeInfo]:
+        """Return the last answers of the other members about themselves."""
+        return [known.info for known in self.by_name.values() if known.info is not None]
+
+    def _holds_hints(self, known: PeerState) -> bool:
+        """Return True if a member holds hints for this node, or may hold some because it was not
+        asked yet.
+
+        A member that is down or unreachable is left out, because nobody can wait for it. A member
+        without a part in the ring holds no hints. Nor does one that was stopped without any: after
+        its start it may gossip for seconds before its host name leads to it, and reads that waited
+        for it would fail.
+        """
+        is_unknown = not (known.standing.is_greeted or known.stopped_without_hints)
+        return (
+            known.standing.is_asked
+            and self._layout.knows(known.member.name)
+            and (
+                (is_unknown and known.member.role is not Role.JOINING)
+                or not known.asked
+                or bool(known.info is not None and known.info.hints.get(self.name, 0))
+            )
+        )
+
+    def handshake(self, known: PeerState) -> Deferred[None]:
+        """Ask a member for its `NodeInfo`, and exchange bucket states if they differ.
+
+        The result fires when the handshake has ended, even if it failed.
+        """
+        if known.asking is None and not self._stopped:
+            asking: Deferred[None] = Deferred()
+            talked = self._turns.run(self._start_handshake, known)
+            talked.addErrback(
+                lambda f: log.failure("A handshake with a member failed unexpectedly", failure=f)
+            )
+            talked.addCallback(asking.callback)
+            known.asking = None if asking.called else asking
+        done: Deferred[None] = Deferred()
+        if known.asking is None:
+            done.callback(None)
+        else:
+            known.asking.addCallback(lambda _: done.callback(None))
+        return done
+
+    def _start_handshake(self, known: PeerState) -> Deferred[None]:
+        if self._stopped:  # The node may have stopped while the handshake waited.
+            return succeed(None)
+        return Deferred.fromCoroutine(self._shake_hands(known))
+
+    async def _shake_hands(self, known: PeerState) -> None:
+        name, appeared, missed = known.member.name, known.appeared, known.missed
+        again, before = None, known.standing
+        try:
+            hello = await self._hello(known)
+            await self._learn(known.replica, hello)
+            await self._protocol.note_hello(known.member, hello)
+            differs = hello.buckets != self._buckets.digest()
+            lacked = (
+                await fetch_buckets(known.replica, self._buckets, self._clock) if differs else []
+            )
+            if known.missed == missed:
+                self._learnt(name)
+            await send_buckets(known.replica, lacked)
+            known.info, known.silent, known.failure = hello, False, ""
+            self._revise(known)
+            if known.appeared == appeared:
+                before = known.standing
+                again = self._greeted(known, hello)
+        except DynamoError as error:
+            log.debug("The handshake with {name} failed: {why}", name=name, why=error)
+            known.silent, known.failure = (
+                isinstance(error, PeerUnreachable) and error.sent,
+                str(error),
+            )
+            again = RETRY_S if known.is_running else None
+        finally:
+            known.asking = None
+            # If this node was away meanwhile, the member may have stored hints after its answer.
+            known.asked = known.missed == missed
+            # If the member came back during the handshake, that is repeated too.
+            is_current = known.asked and known.appeared == appeared
+            # At a new address the member has to be asked anew, by another conversation.
+            if self.by_name.get(name) is known and (is_current or not known.standing.is_asked):
+                self.unmet.discard(name)
+            again = again if is_current or not known.is_running else 0.0
+            self._note_hints(known)
+        self._changed(known)
+        if known.standing is not before and (
+            known.standing is Standing.UNREACHABLE
+            or (known.standing.is_greeted and not before.is_greeted)
+        ):
+            self._settled(name)
+        if again is not None:
+            self._ask_later(known, again)
+
+    async def _hello(self, known: PeerState) -> NodeInfo:
+        """Return what a member says about itself. Raise `PeerBroke` if it does not belong here."""
+        began, appeared = self._clock.seconds(), known.appeared
+        try:
+            hello = await known.replica.hello(self._timeout, asker=self.name)
+        except PeerUnreachable:
+            if known.appeared != appeared:
+                known.doubted_until = 0.0  # The question is from before its return.
+            elif known.is_running:
+                self._note_silence(known, began)
+            raise
+        known.told_time, known.failing_since = (began, self._clock.seconds()), None
+        if known.is_running:
+            known.stopped_without_hints = False
+        self._apply(known, Sign.ANSWERED)
+        known.speaks, known.problem = hello.versions, self._problem(known, hello)
+        if known.problem:
+            raise PeerBroke(known.member.name, known.problem)
+        return hello
+
+    def _note_silence(self, known: PeerState, asked_at: float) -> None:
+        """Note that a member did not answer the question of a handshake."""
+        now = self._clock.seconds()
+        if known.failing_since is None:
+            known.failing_since = asked_at
+        self._apply(known, Sign.FAILED)
+        if known.member.liveness is not Liveness.ALIVE:
+            return  # The process may be gone, which is for gossip to decide.
+        if now - known.failing_since >= UNREACHABLE_AFTER * self._timeout:
+            self._apply(known, Sign.STAYED_SILENT)
+        if not known.standing.is_greeted:
+            self._complain(known.member.name)
+
+    def _greeted(self, known: PeerState, hello: NodeInfo) -> float | None:
+        """Note that a handshake has succeeded. Return the seconds until the next one, or None."""
+        doubt_s = known.doubted_until - self._clock.seconds()
+        is_clear = doubt_s <= 0 and known.member.liveness is Liveness.ALIVE
+        self._apply(known, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
+        if hello.hints.get(self.name, 0) or known.lacks_actor:
+            return REASK_S
+        if doubt_s > 0:
+            return max(doubt_s, SOON_S)
+        return TROUBLE_S if self._buckets.unstored or hello.moved.hindrance else None
+
+    def _problem(self, known: PeerState, hello: NodeInfo) -> str:
+        mine = self._mine
+        if hello.name != known.member.name:
+            return f"answers as {hello.name!r}"
+        if hello.cluster_name != mine.cluster_name:
+            return f"belongs to cluster {hello.cluster_name!r}, not to {mine.cluster_name!r}"
+        if hello.partitions != mine.partitions:
+            return (
+                f"has cluster.partitions {hello.partitions} and this node {mine.partitions}; "
+                "they must be equal on all nodes"
+            )
+        return self._protocol.why_unlike(hello, mine.version)
+
+    def _ask_later(self, known: PeerState, seconds: float) -> None:
+        """Have a handshake begin within so many seconds. A member has one such timer at most."""
+        timer = known.timer
+        if timer is not None and timer.active():
+            if timer.getTime() > self._clock.seconds() + seconds:
+                timer.reset(seconds)
+        elif not self._stopped:
+            known.timer = self._clock.callLater(seconds, self._again, known)
+
+    def _again(self, known: PeerState) -> None:
+        if self.by_name.get(known.member.name) is known and known.is_running:
+            self.handshake(known)
+
+
+def _hosts(peers: list[PeerState]) -> list[str]:
+    return hosts_of(known.member.name for known in peers)
+
+
+def _stops(known: PeerState) -> bool:
+    return known.member.liveness is Liveness.LEFT
+
+
+def nearest_to_zero(least: float, most: float) -> float:
+    """Return the number from `least` to `most` that is nearest to 0."""
+    return least if least > 0 else min(most, 0.0)
+
+
+def member_status(
+    member: MemberRecord, said: NodeInfo | None, seconds_since: float | None, layout: Layout
+) -> MemberStatus:
+    """Return a member's entry in `/v1/cluster`. `said` is the member's last answer about itself."""
+    running = said if member.is_running else None
+    return MemberStatus(
+        name=member.name,
+        api=member.api,
+        cluster=member.address,
+        zone=member.zone,
+        weight=member.weight,
+        liveness=member.liveness.word,  # type: ignore[arg-type]
+        role=layout.role(member.name),
+        incarnation=member.incarnation,
+        objects=said.objects if said else 0,
+        bytes=said.bytes if said else 0,
+        hints=sum(said.hints.values()) if said else 0,
+        last_heard=seconds_since,
+        refill=said.refill if said else None,
+        version=(running.version or None) if running else None,
+        started=(running.started or None) if running else None,
+        disk=running.disk if running else None,
+        traffic=running.traffic if running else None,
+        s3=(said.s3 or None) if said else None,
+    )

@@ -1,0 +1,208 @@
+"""Which versions of the protocol the members speak, and so which one this node may use.
+
+A member publishes its newest version by gossip. So a node also learns it of members that it cannot
+reach, and notices at once if a member comes back with an older release. Releases before 0.2.0
+publish nothing, and are told apart by their answer in the handshake.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from twisted.python.failure import Failure
+
+from dynamo.errors import StorageFault
+from dynamo.kernel.gossip.swim.member import MemberRecord
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.protocol import (
+    FORWARDED_WRITES,
+    HOSTS_AND_FEEDS,
+    RESERVED_DOTS,
+    UNKNOWN,
+    decode_version,
+)
+from dynamo.log import make_logger
+
+log = make_logger()
+
+
+class ProtocolVersions:
+    """The versions of this node, called `name`, and of the other members.
+
+    `release` has the oldest and the newest version that this program speaks. `layout()` returns the
+    present layout.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        release: tuple[int, int],
+        store: ProtocolStore,
+        layout: Callable[[], Layout],
+    ) -> None:
+        self._name, self.release, self._store, self._layout = name, release, store, layout
+        self._raised, known = store.load()
+        self._members = known.members
+        self.met = known.met
+        """The versions of the releases before 0.2.0 that members of this cluster have run."""
+        self._counted: Layout | None = None
+        """The layout for which `_common` holds. None if a member's version has changed since."""
+        self._common = UNKNOWN
+        self._is_saving = self._is_unsaved = False
+
+    @property
+    def oldest(self) -> int:
+        """The oldest version that this node accepts of members, whatever the ring is."""
+        return max(self.release[0], self._raised)
+
+    @property
+    def _needed(self) -> int:
+        """The version that members need now, or `UNKNOWN`. A host with several members raises it
+        only while the ring has them."""
+        has_further_members = self._layout().has_further_members
+        return max(self._raised, HOSTS_AND_FEEDS if has_further_members else UNKNOWN)
+
+    @property
+    def speaks(self) -> tuple[int, int]:
+        """The oldest and the newest version that this node tells others."""
+        # The release with version 2 takes itself for version 1, and must not find this one too new.
+        is_hidden = self._needed <= RESERVED_DOTS
+        return self.release if is_hidden else (max(self.oldest, self._needed), self.release[1])
+
+    @property
+    def has_first_release(self) -> bool:
+        """True if a member runs the first release, also one that is not in the ring yet."""
+        return self.oldest <= FORWARDED_WRITES and any(
+            self.version_of(name) == FORWARDED_WRITES for name in self._members
+        )
+
+    @property
+    def has_had_first_release(self) -> bool:
+        """True if the first release has founded this cluster, or was a member of it."""
+        layout = self._layout()
+        # Its layouts have no key. A later one may have their birth as its key.
+        lacks_key = layout.version > 0 and layout.shared_key.isdigit()
+        return lacks_key or FORWARDED_WRITES in self.met
+
+    def all_speak(self, version: int) -> bool:
+        """Return True if all members of the ring speak `version`. Each request may ask this.
+
+        A member that is down counts with its last known version. The result is False while that is
+        unknown, or while there is no ring. After `raise_oldest(version)` it is always True.
+        """
+        layout = self._layout()
+        if layout is not self._counted:
+            self._counted = layout
+            common = min(map(self.version_of, layout.names()), default=UNKNOWN)
+            self._common = max(common, self._needed)
+        return version <= self._common or version <= self._raised
+
+    def members_before(self, version: int) -> list[str]:
+        """Return the names of the members of the ring that are not known to speak `version`."""
+        return [name for name in self._layout().names() if self.version_of(name) < version]
+
+    def version_of(self, name: str) -> int:
+        """Return the newest version that a member is known to speak, or `UNKNOWN`."""
+        if name == self._name:
+            return self.release[1]
+        known = self._members.get(name)
+        return UNKNOWN if known is None else known.newest or self._likely_version()
+
+    async def raise_oldest(self, version: int) -> None:
+        """Refuse members that do not speak `version` from now on, also after a restart.
+
+        Call this when `all_speak(version)`, before anything is stored or sent that older members
+        would damage. It costs one commit the first time, and nothing later. The other members
+        follow at their next handshake with this node. Raises `StorageFault`.
+        """
+        if version > self._raised:
+            await self._store.save_oldest(version)
+            self._raised, self._counted = max(self._raised, version), None
+
+    def is_refused(self, name: str) -> bool:
+        """Return True if a member is known to be too old since `raise_oldest`, or for the ring."""
+        needed = self._needed
+        return needed > UNKNOWN and UNKNOWN < self.version_of(name) < needed
+
+    def why_unlike(self, hello: NodeInfo, my_release: str) -> str:
+        """Return why this node cannot work with the member that said `hello`, or "" if it can."""
+        (oldest, newest), runs = hello.versions, f"runs release {hello.version or '0.1'}"
+        if newest < self.release[0] or self.release[1] < oldest:
+            word = "old" if newest < self.release[0] else "new"
+            return (
+                f"{runs}, which is too {word} for release {my_release} on this node; do not skip a "
+                "release when you upgrade"
+            )
+        if newest < self.oldest:
+            return (
+                f"{runs}, which would damage data that later releases have written to this "
+                f"cluster; upgrade it to release {my_release}"
+            )
+        if newest < self._needed:
+            return (
+                f"{runs}, which cannot work with hosts that have several processes; upgrade it to "
+                f"release {my_release}, or set node.processes to 1 on all hosts first"
+            )
+        return ""
+
+    def note_record(self, member: MemberRecord) -> None:
+        """Take over the version that gossip tells of a member."""
+        newest, known = decode_version(member.meta), self._members.get(member.name)
+        if known is not None and known.identity == member.identity:
+            if member.incarnation < known.incarnation:
+                return
+            if newest == UNKNOWN and known.newest <= RESERVED_DOTS:
+                return
+        self._note(member, newest)
+
+    async def note_hello(self, member: MemberRecord, hello: NodeInfo) -> None:
+        """Take over what a member of this cluster has said in a handshake."""
+        newest = hello.versions[1]
+        if decode_version(member.meta) == UNKNOWN and newest <= RESERVED_DOTS:
+            self._note(member, newest)
+        met = tuple(sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS}))
+        if met != self.met:
+            self.met, self._counted = met, None
+            self._save()
+        if self.oldest < hello.format <= self.release[1] and self._layout().knows(member.name):
+            with suppress(StorageFault):  # The next handshake tries again.
+                await self.raise_oldest(hello.format)
+
+    def forget(self, name: str) -> None:
+        """Forget a member that is gone for good."""
+        if self._members.pop(name, None) is not None:
+            self._counted = None
+            self._save()
+
+    def _likely_version(self) -> int:
+        """Return the version of a member with a release before 0.2.0 that has not answered yet.
+
+        A cluster has only one of these releases at a time.
+        """
+        is_first = self.has_had_first_release and RESERVED_DOTS not in self.met
+        return FORWARDED_WRITES if is_first and self._raised < RESERVED_DOTS else RESERVED_DOTS
+
+    def _note(self, member: MemberRecord, newest: int) -> None:
+        known = self._members.get(member.name)
+        is_news = known is None or known.newest != newest
+        self._members[member.name] = MemberVersion(newest, member.identity, member.incarnation)
+        if is_news:
+            self._counted = None
+            self._save()
+
+    def _save(self) -> None:
+        """Store the versions. News that arrives during a commit shares the next one."""
+        self._is_unsaved = self._is_saving
+        if not self._is_saving:
+            self._is_saving = True
+            self._store.save_members(KnownVersions(self._members, self.met)).addBoth(self._saved)
+
+    def _saved(self, outcome: Failure | None) -> None:
+        self._is_saving = False
+        if outcome is not None:
+            log.debug("The versions of the members were not stored: {why}", why=outcome.value)
+        elif self._is_unsaved:
+            self._save()

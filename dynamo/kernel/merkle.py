@@ -1,0 +1,158 @@
+"""Merkle trees, with which two owners of a partition find the keys that differ (Dynamo §4.7).
+
+A partition's keys are divided into leaves by the bits of their hash position. A leaf is the sum,
+modulo 2^64, of the fingerprints of its keys. This is an additive multiset hash (Bellare and
+Micciancio, "A new paradigm for collision-free hashing", 1997). A write subtracts the key's old
+fingerprint and adds the new one, so a leaf never has to be read again. The nodes above the leaves
+are hashes, which are computed when a peer asks.
+
+Two owners first compare the roots. Then they compare the children of nodes that differ, and at last
+the keys of leaves that differ.
+
+A fingerprint covers what a record knows: the key, the context, the dots and notes of the versions,
+and the replaced writes that clients may repeat. It does not cover the content of the versions,
+because a dot always stands for the same write. 64 bits protect against accidental
+collisions only. A person who creates keys that collide could hide a difference, but could not cause
+one.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from collections.abc import Sequence
+from hashlib import blake2b
+
+import attrs
+import msgspec
+
+from dynamo.kernel.model.record import Record
+
+FAN_OUT = 16
+"""Children of each node."""
+
+LEAVES_MAX = 256
+"""Most leaves of a partition."""
+
+LEAVES_MIN = 16
+"""Fewest leaves of a partition."""
+
+LEAVES_IN_ALL = 2**18
+"""Leaves that all partitions together should have. They take 2 MiB. If there are very many
+partitions, `LEAVES_MIN` makes them more."""
+
+HASH_BYTES = 8
+POSITION_BITS = 64
+MASK = 2**64 - 1
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+@attrs.frozen
+class TreeShape:
+    """The shape of the trees. It is the same on all nodes with the same number of partitions."""
+
+    partitions: int
+    leaves: int
+    """Leaves of each partition, a power of two."""
+
+    depth: int
+    """Level of the leaves. The root has level 0."""
+
+    shift: int
+    """Number of low bits of a hash position that do not influence the leaf."""
+
+    @classmethod
+    def for_partitions(cls, partitions: int) -> TreeShape:
+        """Return the shape for this number of partitions, a power of two."""
+        leaves = min(LEAVES_MAX, max(LEAVES_MIN, LEAVES_IN_ALL // partitions))
+        depth = 1
+        while FAN_OUT**depth < leaves:
+            depth += 1
+        # The highest bits of a position choose the partition, and the next ones the leaf.
+        shift = POSITION_BITS - (partitions * leaves).bit_length() + 1
+        return cls(partitions, leaves, depth, shift)
+
+    def locate(self, position: bytes) -> tuple[int, int]:
+        """Return the partition of a hash position (`dynamo.kernel.ring.ring.position`), and its
+        leaf there.
+        """
+        return divmod(int.from_bytes(position, "big") >> self.shift, self.leaves)
+
+    def bounds(self, partition: int, leaf: int) -> tuple[bytes, bytes | None]:
+        """Return the first position of a leaf and the first position after it.
+
+        The second one is None for the last leaf of all.
+        """
+        first = (partition * self.leaves + leaf) << self.shift
+        behind = first + (1 << self.shift)
+        stop = None if behind > MASK else behind.to_bytes(8, "big")
+        return first.to_bytes(8, "big"), stop
+
+    def empty(self) -> array[int]:
+        """Return the leaves of a partition without keys."""
+        return array("Q", bytes(8 * self.leaves))
+
+    def span(self, level: int) -> int:
+        """Return the number of leaves below a node of this level."""
+        return min(self.leaves, int(FAN_OUT ** (self.depth - level)))
+
+    def children(self, level: int, nodes: Sequence[int]) -> list[int]:
+        """Return the children of these nodes. Nodes that do not exist are ignored."""
+        each = self.span(level) // self.span(level + 1)
+        width = self.leaves // self.span(level)
+        return [n * each + i for n in nodes if 0 <= n < width for i in range(each)]
+
+    def hash(self, leaves: array[int], level: int, node: int) -> bytes:
+        """Return the hash of a node, 8 bytes."""
+        span = self.span(level)
+        part = leaves[node * span : (node + 1) * span]
+        # Nodes of all machines hash and send the same bytes.
+        if sys.byteorder == "little":
+            part.byteswap()
+        # A leaf already has 64 bits, so it is sent as it is.
+        if span == 1:
+            return part.tobytes()
+        return blake2b(part, digest_size=HASH_BYTES).digest()
+
+    def root(self, leaves: array[int]) -> bytes:
+        """Return the hash of the whole partition."""
+        return self.hash(leaves, 0, 0)
+
+    def hashes(self, leaves: array[int], level: int, nodes: Sequence[int]) -> bytes:
+        """Return the hashes of these nodes, joined in order."""
+        return b"".join([self.hash(leaves, level, node) for node in nodes])
+
+    def differing(
+        self, leaves: array[int], level: int, nodes: Sequence[int], theirs: bytes
+    ) -> list[int]:
+        """Return the nodes whose hashes differ from `theirs`, which a peer got from `hashes`.
+
+        Raises `ValueError` if the length of `theirs` does not fit the number of nodes.
+        """
+        if len(theirs) != HASH_BYTES * len(nodes):
+            raise ValueError(f"{len(theirs)} bytes are not the hashes of {len(nodes)} nodes")
+        return [
+            node
+            for i, node in enumerate(nodes)
+            if self.hash(leaves, level, node) != theirs[HASH_BYTES * i : HASH_BYTES * (i + 1)]
+        ]
+
+
+def update_leaf(leaves: array[int], leaf: int, delta: int) -> None:
+    """Add a change of a key's fingerprint to its leaf."""
+    leaves[leaf] = (leaves[leaf] + delta) & MASK
+
+
+def fingerprint(place: bytes, record: Record) -> int:
+    """Return a 64-bit number for what is known about the key at `place`.
+
+    It is the same with and without the content of the versions.
+    """
+    context = record.context
+    if len(context) > 1:
+        context = dict(sorted(context.items()))
+    dots = [(v.actor, v.counter, *(note.stamp for note in v.notes)) for v in record.versions]
+    said = (context, dots, record.replaced) if record.replaced else (context, dots)
+    digest = blake2b(place + _encode(said), digest_size=HASH_BYTES).digest()
+    return int.from_bytes(digest, "big")

@@ -1,0 +1,1 @@
+"""The data model: buckets, names, records, versions and clocks. Nothing here does I/O."""

@@ -1,0 +1,232 @@
+"""The API for other nodes of the cluster, on the cluster port.
+
+    POST /peer/ops              run a batch of requests (`dynamo.kernel.wire.peer_messages`)
+    GET|PUT /peer/chunks/HEX    read or store one chunk of a large file, named by its digest.
+                                `?upload=HEX` names the upload for which a PUT stores it
+    GET /peer/hello?for=NAME    this node's `NodeInfo`, with what it has seen of the member NAME
+    POST /peer/state            exchange the full member lists of both nodes
+
+Gossip also uses `/peer/hello` to probe a member that does not answer over UDP.
+
+If `cluster.secret` is set, members talk over TLS (`dynamo.kernel.peers.member_tls`). Requests of
+members with an earlier version come without TLS and must be signed
+(`dynamo.kernel.wire.request_signing`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dynamo.errors import (
+    Corrupt,
+    DynamoError,
+    MissingChunks,
+    NotReady,
+    PeerBroke,
+    StorageFault,
+    StorageFull,
+)
+from dynamo.features.conditions.messages import Accept, Prepare
+from dynamo.features.feed.messages import FeedLook
+from dynamo.features.first_release.messages import Coordinate
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.request import Request
+from dynamo.http.request_body import BufferedBody, read_all
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.gossip.codec import STATE_BYTES_MAX, BadDatagram
+from dynamo.kernel.interfaces import SpokenVersions
+from dynamo.kernel.peers.local import LocalReplica, fit_replies
+from dynamo.kernel.quorum.barriers import RequestFences
+from dynamo.kernel.ring.layout.layout import are_compatible
+from dynamo.kernel.wire import node_info, peer_messages
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.error_codec import encode_error
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
+
+BATCH_BYTES_MAX = 16 * 1024 * 1024
+CHUNK_BYTES_MAX = 4 * 1024 * 1024
+CARRIERS = (Accept, Coordinate, peer_messages.Merge)
+"""Requests that carry records. One that arrives very late could bring back a deleted file, so these
+are checked against the request fences."""
+BY_RING = (
+    *CARRIERS,
+    peer_messages.Read,
+    peer_messages.Reserve,
+    peer_messages.Scan,
+    peer_messages.StampRead,
+    Prepare,
+    FeedLook,
+)
+"""Requests whose result depends on who owns a key. Both nodes must use compatible layouts."""
+FOREGROUND: frozenset[type] = frozenset(
+    (
+        peer_messages.Read,
+        peer_messages.Merge,
+        peer_messages.Reserve,
+        peer_messages.StampRead,
+        Prepare,
+        Accept,
+    )
+)
+"""Requests that a client of another node waits for. A merge can also be a hinted handoff, which no
+client waits for. It counts as well, because it uses the same disk."""
+BYTES = [(b"Content-Type", b"application/octet-stream")]
+
+
+class PeerApi:
+    """The routes under `/peer/`.
+
+    `hello(asker)` returns this node's `NodeInfo` for the member `asker`.
+    `exchange(state)` takes a peer's member list and returns this node's.
+    `origin()` returns the origin to put on replies, and `heard` takes the origin of each request.
+    `fences` tells which requests their senders have abandoned. Abandoned merges are refused.
+    `layout()` returns this node's layout version and the lowest version that it accepts.
+    `protocol` knows the releases of the members. Without it, all run this one.
+    """
+
+    app = ApiRoutes()
+
+    def __init__(
+        self,
+        local: LocalReplica,
+        signer: Signer,
+        wall_clock: Callable[[], float],
+        hello: Callable[[str], NodeInfo],
+        exchange: Callable[[bytes], bytes],
+        origin: Callable[[], MessageOrigin | None] = lambda: None,
+        heard: Callable[[MessageOrigin], None] = lambda origin: None,
+        fences: RequestFences | None = None,
+        layout: Callable[[], tuple[int, int]] = lambda: (0, 0),
+        protocol: SpokenVersions | None = None,
+    ) -> None:
+        self._layout, self._protocol = layout, protocol
+        self._fences = fences or RequestFences()
+        self._local = local
+        self._signer = signer
+        self._wall_clock = wall_clock
+        self._hello = hello
+        self._exchange = exchange
+        self._origin = origin
+        self._heard = heard
+
+    @app.route("/peer/ops", methods=["POST"])
+    async def ops(self, request: Request) -> Answer:
+        body = await self._read(request, BATCH_BYTES_MAX, "batch")
+        if body is None:
+            return self._stranger()
+        try:
+            origin, ops = peer_messages.open_ops(body)
+        except PeerBroke as error:
+            return json_answer({"error": error.code, "detail": error.detail}, 400)
+        if origin is not None:
+            self._heard(origin)
+        kinds: set[type[peer_messages.PeerRequest]] = set(map(type, ops))
+        request.foreground = kinds <= FOREGROUND
+        why = self._why_not(origin, kinds)
+        if why:
+            refused = encode_error(NotReady(why))
+            return Answer(200, [], peer_messages.encode([refused] * len(ops), self._origin()))
+        replies = fit_replies(await self._local.answer(ops))
+        return Answer(200, [], peer_messages.encode(replies, self._origin()))
+
+    @app.route("/peer/chunks/<name>", methods=["GET"])
+    async def read_chunk(self, request: Request, name: str) -> Answer:
+        if not self._allowed(request, b""):
+            return self._stranger()
+        try:
+            return Answer(200, BYTES, await self._local.read_chunk(_bytes_of(name)))
+        except StorageFault as error:
+            return _refusal(404, error)
+
+    @app.route("/peer/chunks/<name>", methods=["PUT"])
+    async def write_chunk(self, request: Request, name: str) -> Answer:
+        body = await self._read(request, CHUNK_BYTES_MAX, "chunk")
+        if body is None:
+            return self._stranger()
+        try:
+            upload = request.args.get(b"upload", [b""])[0].decode("latin-1")
+            await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
+        except StorageFull as error:
+            return _refusal(507, error)
+        except (MissingChunks, Corrupt) as error:
+            return _refusal(400, error)
+        return json_answer({})
+
+    @app.route("/peer/state", methods=["POST"])
+    async def state(self, request: Request) -> Answer:
+        body = await self._read(request, STATE_BYTES_MAX, "state")
+        if body is None:
+            return self._stranger()
+        try:
+            return Answer(200, BYTES, self._exchange(body))
+        except BadDatagram as bad:
+            return json_answer({"error": "bad_state", "detail": bad.reason}, 400)
+
+    @app.route("/peer/hello", methods=["GET"])
+    async def hello(self, request: Request) -> Answer:
+        if not self._allowed(request, b""):
+            return self._stranger()
+        said = self._hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
+        return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(said))
+
+    def _why_not(
+        self, origin: MessageOrigin | None, kinds: set[type[peer_messages.PeerRequest]]
+    ) -> str:
+        """Return why the whole batch is refused, or "" if it is accepted."""
+        if origin is not None and self._protocol and self._protocol.is_refused(origin.name):
+            return f"{origin.name} runs a release that would damage newer data. Upgrade it."
+        if not kinds.isdisjoint(CARRIERS) and not self._fences.allows(origin):
+            return "The sender abandoned this request long ago."
+        (mine, min_layout), theirs = self._layout(), origin.layout if origin is not None else 0
+        if not are_compatible(mine, theirs, min_layout) and not kinds.isdisjoint(BY_RING):
+            return f"This node uses layout {mine} of the ring, and the sender uses layout {theirs}."
+        return ""
+
+    def _stranger(self) -> Answer:
+        """Return the response 401. It has this node's time, so that a peer whose clock is wrong can
+        sign its request again."""
+        detail = "This node answers only requests signed with its cluster's secret."
+        now = b"%.3f" % self._wall_clock()
+        challenge = (b"WWW-Authenticate", HEADER)
+        content = {"error": "unauthorized", "detail": detail}
+        return json_answer(content, 401, [(TIME, now), challenge])
+
+    async def _read(self, request: Request, limit: int, what: str) -> bytes | None:
+        """Return the body of a request, or None if its signature is missing or wrong.
+
+        The signature covers the body, so it can only be checked after reading. For a large body, a
+        second signature in `ANNOUNCED` covers its length. It is checked before anything is read.
+        Members of the first release do not send it.
+        """
+        is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
+        if is_unchecked and not (self._protocol and self._protocol.has_first_release):
+            signature = (request.header(ANNOUNCED.lower()) or "").encode("latin-1")
+            about = request.method, request.uri, request.body.length
+            if not self._signer.verify_announced(self._wall_clock(), signature, *about):
+                return None
+        body = await read_all(request.body, limit, what)
+        return body if self._allowed(request, body) else None
+
+    def _allowed(self, request: Request, body: bytes) -> bool:
+        """Return True if the request's signature is valid, or none is needed."""
+        if request.isSecure():
+            return True  # The sender has proved by its certificate that it knows the secret.
+        if not self._signer.has_keys:
+            # The sender has a secret and this node has none, so the sender refuses all requests of
+            # this node. Refuse its requests too, so that the mistake shows on both sides.
+            return HEADER.lower() not in request.head.fields
+        signature = (request.header(HEADER.lower()) or "").encode("latin-1")
+        now = self._wall_clock()
+        return self._signer.verify(now, signature, request.method, request.uri, body)
+
+
+def _refusal(status: int, error: DynamoError) -> Answer:
+    return json_answer({"error": error.code, "detail": str(error)}, status)
+
+
+def _bytes_of(name: str) -> bytes:
+    try:
+        return bytes.fromhex(name)
+    except ValueError:
+        raise Corrupt("Chunks and uploads are named by hexadecimal digits.") from None

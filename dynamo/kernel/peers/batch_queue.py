@@ -1,0 +1,257 @@
+"""A queue of requests to one peer, which are sent in batches.
+
+While a batch is on its way, new requests wait in the queue. They go out together as the next batch.
+So one HTTP request is shared by more operations the higher the load is. A slow peer fills only its
+own queue. If the queue is full, further requests fail at once.
+
+A batch is answered when all of its requests are. If the peer's disk is slow, a single request can
+take long. So new requests then do not wait for a late batch.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from twisted.internet.defer import Deferred, ensureDeferred, fail
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from dynamo.errors import Overloaded, PeerBroke
+from dynamo.features.conditions.messages import Accept
+from dynamo.features.first_release.messages import Coordinate
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.wire.error_codec import AGAIN, decode_error
+from dynamo.kernel.wire.peer_messages import ErrorReply, Merge, PeerReply, PeerRequest
+
+OPS_MAX = 256
+BYTES_MAX = 4 * 1024 * 1024
+"""The limits of one batch."""
+
+ALONE_BYTES = 256 * 1024
+"""A larger request is sent alone. Most likely it is the record of a file with very many chunks, for
+which the peer needs some time."""
+
+ALONE_MAX = 4
+"""The number of such requests for whose answers no others wait."""
+
+QUEUE_MAX = 10_000
+QUEUE_BYTES_MAX = 32 * 1024 * 1024
+"""The limits of all that waits in one queue."""
+
+LATE_S = 0.01
+"""Seconds after which a batch is late, so that others need not wait for it."""
+
+LATE_MAX = 8
+"""The number of batches that may be on their way while some are late."""
+
+GATHER_OPS = 20
+"""A batch that gathers waits while each turn of the reactor adds a request, until it has so many.
+To send it costs both nodes as much as dozens of reads in it."""
+
+Request = PeerRequest | Callable[[], PeerRequest]
+"""A request, or a function that makes it when its batch leaves."""
+
+Replies = Sequence[PeerReply]
+Send = Callable[[Sequence[PeerRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
+Batch = dict[Deferred[PeerReply], PeerRequest]
+"""Requests in their order, each under the Deferred that waits for its reply."""
+
+
+class BatchQueue:
+    """A queue of requests to the member `peer`, with at most `in_flight_max` batches on their way.
+
+    `send` sends one batch, and returns one reply for each request, in the same order. The set
+    `filled` contains this queue while requests wait in it. `is_slow()` returns True while a batch
+    may wait for a slow disk. Then more are sent if the last one is late. With `gathers`, a busy
+    node fills a batch before it sends it.
+    """
+
+    def __init__(
+        self,
+        peer: str,
+        clock: IReactorTime,
+        send: Send,
+        in_flight_max: int = 1,
+        filled: set[BatchQueue] | None = None,
+        is_slow: Callable[[], bool] = lambda: False,
+        gathers: bool = False,
+    ) -> None:
+        self.peer = peer
+        self._filled = filled if filled is not None else set()
+        self._clock = clock
+        self._send = send
+        self._in_flight_max = in_flight_max
+        self._is_slow = is_slow
+        self._gathers = gathers
+        self._last_count = 0
+        """Requests in the last batch. After a single one, the next does not wait for company."""
+        self._in_flight = 0
+        """Batches on their way for which others wait."""
+        self._alone = 0
+        """Large requests on their way for which no others wait."""
+        self._sent_at = 0.0
+        """Time when the last batch was sent."""
+        self._flushing = False
+        self._queue: deque[tuple[Request, Deferred[PeerReply], int]] = deque()
+        self._queued_bytes = 0
+        self._gave_up = 0
+        """Requests that callers cancelled since the queue was last cleared of them."""
+        self._under_way: dict[Deferred[Replies], Batch] = {}
+
+    def call(self, op: Request) -> Deferred[PeerReply]:
+        """Queue one request. The Deferred fires with its reply.
+
+        Fails with the error that the peer reported, with a `PeerFault`, or with `Overloaded` if the
+        queue is full. If the caller cancels the Deferred, the request may still be carried out.
+        """
+        while len(self._queue) >= QUEUE_MAX or self._queued_bytes >= QUEUE_BYTES_MAX:
+            if not self._gave_up:
+                return fail(Overloaded(f"queue to {self.peer}"))
+            self._remove_cancelled()
+        done: Deferred[PeerReply] = Deferred(self._given_up)
+        self._put(op, done)
+        return done
+
+    def fail_waiting(self, error: Exception) -> None:
+        """Let all requests fail that have not been sent yet."""
+        waiting, self._queue = self._queue, deque()
+        self._queued_bytes = self._gave_up = 0
+        self._filled.discard(self)
+        for _, done, _ in waiting:
+            if not done.called:
+                done.errback(Failure(error))
+
+    def _put(self, op: Request, done: Deferred[PeerReply]) -> None:
+        size = weight(op)
+        self._queue.append((op, done, size))
+        self._filled.add(self)
+        self._queued_bytes += size
+        if not self._flushing:
+            self._flush_soon()
+
+    @property
+    def is_batching(self) -> bool:
+        """Return True if a batch is being collected, so that one more request costs little."""
+        return bool(self._queue)
+
+    @property
+    def is_overflowing(self) -> bool:
+        """Return True if more requests wait than one batch can carry."""
+        return len(self._queue) > OPS_MAX or self._queued_bytes > BYTES_MAX
+
+    def _given_up(self, _: object) -> None:
+        self._gave_up += 1
+        if self._under_way:
+            self._clock.callLater(0, self._break_off)
+
+    def _break_off(self) -> None:
+        """Cancel every batch in which no caller waits for any request any more."""
+        for sent, batch in list(self._under_way.items()):
+            if all(done.called for done in batch):
+                sent.cancel()
+
+    def _remove_cancelled(self) -> None:
+        self._queue = deque(entry for entry in self._queue if not entry[1].called)
+        self._queued_bytes = sum(size for _, _, size in self._queue)
+        self._gave_up = 0
+
+    def _flush_soon(self) -> None:
+        """Send the next batch at the end of this turn, unless it has to wait for another."""
+        if self._in_flight < self._in_flight_max or self._may_overtake():
+            self._flushing = True
+            self._clock.callLater(0, self._gather if self._gathers else self._flush)
+
+    def _may_overtake(self) -> bool:
+        """Return True if the last batch is late, and probably waits for a slow disk."""
+        if self._in_flight >= LATE_MAX or not self._is_slow():
+            return False
+        return self._clock.seconds() - self._sent_at > LATE_S
+
+    def _gather(self, count_before: int = 0) -> None:
+        """Send the next batch, unless this turn has added to it and the next one may too."""
+        count = len(self._queue)
+        if count_before < count < GATHER_OPS and max(count, self._last_count) > 1:
+            self._clock.callLater(0, self._gather, count)
+        else:
+            self._flush()
+
+    def _flush(self) -> None:
+        self._flushing, self._last_count = False, len(self._queue)
+        batch: Batch = {}
+        size = 0
+        while self._queue and len(batch) < OPS_MAX:
+            op, done, each = self._queue[0]
+            if batch and (size + each > BYTES_MAX or each > ALONE_BYTES):
+                break  # A large request goes alone, so that no other fails with it.
+            self._queue.popleft()
+            self._queued_bytes -= each
+            if not done.called:  # It is called if the caller cancelled while the request waited.
+                batch[done] = op if isinstance(op, PeerRequest) else op()
+                size += each
+                if each > ALONE_BYTES:
+                    break
+        if not self._queue:
+            self._filled.discard(self)
+        if not batch:
+            return
+        is_alone = len(batch) == 1 and size > ALONE_BYTES and self._alone < ALONE_MAX
+        if is_alone:
+            self._alone += 1
+        else:
+            self._in_flight += 1
+        self._sent_at = self._clock.seconds()
+        sent = ensureDeferred(self._send(list(batch.values())))
+        self._under_way[sent] = batch
+        sent.addBoth(self._end_batch, sent, is_alone)
+        if self._queue and not self._flushing:
+            self._flush_soon()
+
+    def _end_batch(
+        self, result: Replies | Failure, sent: Deferred[Replies], is_alone: bool
+    ) -> None:
+        """Make way for the next batch, and give each caller its reply or the batch's failure."""
+        batch = self._under_way.pop(sent)
+        if is_alone:
+            self._alone -= 1
+        else:
+            self._in_flight -= 1
+        if self._queue and not self._flushing:
+            self._flush_soon()
+        if not isinstance(result, Failure):
+            try:
+                self._hand_out(result, batch)
+                return
+            except Exception:
+                result = Failure()
+        for done in batch:
+            if not done.called:
+                done.errback(result)
+
+    def _hand_out(self, replies: Replies, batch: Batch) -> None:
+        if len(replies) != len(batch):
+            raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
+        if replies[0] == AGAIN:  # Then nothing was done, and trying again could go on for ever.
+            raise PeerBroke(self.peer, "answered no request of a batch")
+        for done, reply in zip(batch, replies, strict=True):
+            if done.called:
+                continue
+            if not isinstance(reply, ErrorReply):
+                done.callback(reply)
+            elif reply == AGAIN:
+                self._put(batch[done], done)
+            else:
+                done.errback(Failure(decode_error(self.peer, reply)))
+
+
+def weight(op: Request) -> int:
+    """Return about how many bytes a request has on the wire. Only writes carry much data."""
+    if type(op) is Merge:
+        return 100 + len(op.key) + size_of(op.record)
+    if type(op) is Accept:
+        return 100 + len(op.proposal.key) + size_of(op.proposal.record)
+    if type(op) is Coordinate and op.draft is not None:
+        return 100 + len(op.key) + size_of(Record({}, (op.draft.draft(),)))
+    return 100

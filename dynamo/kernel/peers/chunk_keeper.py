@@ -1,0 +1,73 @@
+"""Keeps chunks that a download still needs, although their file may have been replaced meanwhile.
+
+The node that serves the download tells every owner which chunks it still needs. It repeats that
+while the download lasts (`dynamo.kernel.coordinator.bodies.downloads`). Downloads and uploads that
+fall silent keep nothing any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply, PeerReply, PeerRequest
+
+LOOK_S = 15.0
+"""Seconds between two checks for downloads and uploads that have not been heard of for too long."""
+
+SECONDS_MAX = 3600.0
+"""The longest time for which one request can keep chunks."""
+
+
+CHUNKS_AT_ONCE = 1000
+"""Chunks that are looked for between two commits. A large file has hundreds of thousands."""
+
+
+@attrs.define(eq=False)
+class ChunkKeeper:
+    """The handler of `ChunksKeep` requests. `clock` is monotonic."""
+
+    records: RecordStore
+    clock: IReactorTime
+    _timer: IDelayedCall | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self.records.on_chunks_kept = self._look_later
+
+    def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
+        """Return the handler of each request that other nodes may send."""
+        return {ChunksKeep: lambda op: Deferred.fromCoroutine(self._keep(op))}
+
+    @property
+    def _uses(self) -> ChunkUses:
+        return self.records.uses
+
+    async def _keep(self, op: ChunksKeep) -> PeerReply:
+        until = self.clock.seconds() + min(op.seconds, SECONDS_MAX)
+        self.records.free(self._uses.renew_reader(op.reader, op.digests, until))
+        self._look_later()
+        missing: list[bytes] = []
+        for at in range(0, len(op.digests), CHUNKS_AT_ONCE):
+            look = partial(self.records.missing_chunks, op.digests[at : at + CHUNKS_AT_ONCE])
+            # This runs after chunks that are being freed now, so that all it finds here will stay.
+            missing += await self.records.run_between_commits(look)
+        return ChunksReply(tuple(missing))
+
+    def _look_later(self) -> None:
+        if self._uses.may_expire and self._timer is None:
+            self._timer = self.clock.callLater(LOOK_S, self._look)
+        elif self._timer is not None and not self._uses.may_expire:
+            self._timer.cancel()
+            self._timer = None
+
+    def _look(self) -> None:
+        self._timer = None
+        self.records.free(self._uses.expire(self.clock.seconds()))
+        self._look_later()

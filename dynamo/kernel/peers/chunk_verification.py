@@ -1,0 +1,72 @@
+"""Makes sure that another node has intact chunks, before this node frees its own.
+
+A node accepts a record if files with the names of its chunks are there. One of them may have been
+damaged since it was written, and then the sender's chunk may be the last intact one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dynamo.errors import Corrupt, MissingChunks, PeerBroke, PeerRefused, StorageFault
+from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.wire import peer_messages
+
+VERIFIED_AT_ONCE = 8
+"""Chunks that one request makes a node read."""
+
+
+async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[bytes]:
+    """Make `target` read chunks. Return those that it lacks, cannot read, or finds corrupt."""
+    found: list[bytes] = []
+    for at in range(0, len(digests), VERIFIED_AT_ONCE):
+        some = tuple(digests[at : at + VERIFIED_AT_ONCE])
+        try:
+            reply = await target.call(peer_messages.ChunksVerify(some))
+        except PeerRefused:  # An older release verifies only the chunks that it sends.
+            reply = peer_messages.ChunksReply(tuple(await read_each(target, some)))
+        if not isinstance(reply, peer_messages.ChunksReply):
+            raise PeerBroke(target.name, "did not answer with chunks")
+        found += reply.digests
+    return found
+
+
+async def answer_verify(holder: Replica, op: peer_messages.ChunksVerify) -> peer_messages.PeerReply:
+    """Answer a request to verify chunks. Those beyond the limit count as not verified."""
+    found = await read_each(holder, op.digests[:VERIFIED_AT_ONCE])
+    return peer_messages.ChunksReply((*found, *op.digests[VERIFIED_AT_ONCE:]))
+
+
+async def read_each(holder: Replica, digests: Sequence[bytes]) -> list[bytes]:
+    """Read chunks one after another. Return those that `holder` does not have intact."""
+    found = []
+    for digest in digests:
+        try:
+            await holder.read_chunk(digest)
+        except StorageFault:
+            found.append(digest)
+    return found
+
+
+async def confirm_chunks(
+    view: ClusterView, target: Replica, place: tuple[bytes, bytes], digests: Sequence[bytes]
+) -> None:
+    """Return when `target` needs none of this node's chunks `digests` for the file at `place`.
+
+    `target` has merged the file's record. It gets those chunks that its record names, and that it
+    does not have intact. Raises the errors of `target` and of this node's disk.
+    """
+    if target.name == view.name:
+        return
+    unverified = await find_unverified(target, digests)
+    if not unverified:
+        return
+    reply = await target.call(peer_messages.Read(*place, True))
+    if not isinstance(reply, peer_messages.ReadReply):
+        raise PeerBroke(target.name, "did not answer with a record")
+    for digest in sorted(reply.record.chunk_digests().intersection(unverified)):
+        try:
+            data = await view.replica(view.name).read_chunk(digest)
+        except (MissingChunks, Corrupt):
+            continue  # This node has nothing to lose. The target asks the others for it.
+        await target.write_chunk(digest, data)

@@ -1,0 +1,373 @@
+"""This node's own stored data as a `Replica`, and the answers to requests of peers.
+
+Each request of `dynamo.kernel.wire.peer_messages` has one handler. `dynamo.node` adds the handlers
+that need the coordinator, because this layer must not import it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.python.failure import Failure
+
+from dynamo.errors import DynamoError, NotReady, StorageFault, StorageFull
+from dynamo.features.conditions.messages import Promised
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import first_page
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.peers.chunk_verification import answer_verify
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.storage.disk.chunks import Chunks
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.dot_reservations import DotReserver
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire import error_codec, peer_messages
+from dynamo.kernel.wire.error_codec import AGAIN
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest, ReadReply, ReserveReply
+
+Handler = Callable[[Any], Any]
+"""Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
+
+SCAN_LIMIT = 2000
+SCAN_BYTES = 2 * 1024 * 1024
+"""A reply to a scan ends after so many keys, or so many bytes of keys and metadata."""
+
+
+class LocalReplica:
+    """The data stored on this node, with the same interface as another node's.
+
+    `on_chunk_unreadable(digest, error)` is called if a chunk is corrupt or missing here.
+    `on_chunk_written(digest)` is called before a chunk is written, because a record will refer to
+    it soon. `last_stamp` returns the highest stamp that this node has given or seen.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        records: RecordStore,
+        chunks: Chunks,
+        buckets: BucketTable,
+        view: ClusterView,
+        *,
+        read_dependencies: ReadDependencies,
+        tree_responder: TreeResponder,
+        reserver: DotReserver,
+        on_chunk_unreadable: Callable[[bytes, StorageFault], object],
+        on_chunk_written: Callable[[bytes], object],
+        last_stamp: Callable[[], int] = lambda: 0,
+    ) -> None:
+        self.name = name
+        self._records = records
+        self._chunks = chunks
+        self._buckets = buckets
+        self._view = view
+        self._read_dependencies = read_dependencies
+        self._tree_responder = tree_responder
+        self._reserver = reserver
+        self._on_chunk_unreadable = on_chunk_unreadable
+        self._on_chunk_written = on_chunk_written
+        self._last_stamp = last_stamp
+        self.handlers: dict[type[PeerRequest], Handler] = {
+            peer_messages.Read: self._read,
+            peer_messages.Merge: self._merge,
+            peer_messages.Scan: self._scan_loaded,
+            peer_messages.BucketRead: self._bucket_read,
+            peer_messages.BucketMerge: self._bucket_merge,
+            peer_messages.BucketList: self._bucket_list,
+            peer_messages.BucketSizes: self._bucket_sizes,
+            peer_messages.ChunksMissing: self._chunks_missing,
+            peer_messages.ChunksVerify: self._chunks_verify,
+            peer_messages.ChunksDiscard: self._chunks_discard,
+            peer_messages.Inspect: self._inspect_loaded,
+            peer_messages.StampRead: self._stamps_loaded,
+        }
+
+    @property
+    def is_batching(self) -> bool:
+        return False
+
+    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+        return maybeDeferred(self.handlers.get(type(op), _refuse), op)
+
+    def call_when_sent(
+        self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
+    ) -> Deferred[PeerReply]:
+        return self.call(make())
+
+    def answer(self, ops: Sequence[PeerRequest]) -> Deferred[list[PeerReply]]:
+        """Answer a peer's batch. Fire with one reply for each request, in the same order.
+
+        A request that fails gets an `ErrorReply`. All merges of the batch are written in one job,
+        because most of a small write's cost can then be shared.
+        """
+        merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
+        if len(merges) < 2:
+            return self._answer_each(ops)
+        # If the peer gives up, only `done` is cancelled, and the merges go on.
+        done: Deferred[list[PeerReply]] = Deferred()
+        if len(merges) == len(ops):
+            self._merge_together(merges).chainDeferred(done)
+            return done
+        merge_ids = set(map(id, merges))
+        others = self._answer_each([op for op in ops if id(op) not in merge_ids])
+
+        def in_order(both: list[list[PeerReply]]) -> list[PeerReply]:
+            merged, answered = map(iter, both)
+            return [next(merged if id(op) in merge_ids else answered) for op in ops]
+
+        both = gatherResults([self._merge_together(merges), others], consumeErrors=True)
+        both.addCallback(in_order).chainDeferred(done)
+        return done
+
+    def _merge_together(self, merges: list[peer_messages.Merge]) -> Deferred[list[PeerReply]]:
+        """Write several merges in one job. Fire with one reply for each."""
+
+        def merged(outcomes: list[Record | DynamoError]) -> list[PeerReply]:
+            return [self._merged(outcome, op) for op, outcome in zip(merges, outcomes, strict=True)]
+
+        def merge_each(_: Failure) -> Deferred[list[PeerReply]]:
+            # The common job failed, for example because the disk is full. Alone, some may succeed.
+            return self._answer_each(merges)
+
+        stored = self._records.merge_all(
+            [(op.bucket_id, op.key, op.record, self._keeps_latest(op)) for op in merges]
+        )
+        return stored.addCallbacks(merged, merge_each)
+
+    def _answer_each(self, ops: Sequence[PeerRequest]) -> Deferred[list[PeerReply]]:
+        """Answer the requests one by one. Fire with all replies in order when none is missing.
+
+        A failure becomes an `ErrorReply`.
+        """
+        replies: list[Any] = []
+        done: Deferred[list[PeerReply]] = Deferred()
+        waiting: dict[int, Deferred[PeerReply]] = {}
+
+        def took(result: PeerReply | Failure, place: int) -> None:
+            replies[place] = _fault(result) if isinstance(result, Failure) else result
+            del waiting[place]
+            if not waiting and not done.called:
+                done.callback(replies)
+
+        for place, op in enumerate(ops):
+            try:
+                reply = self.handlers.get(type(op), _refuse)(op)
+            except Exception:
+                reply = _fault(Failure())
+            replies.append(reply)
+            if not isinstance(reply, PeerReply):  # Most replies are there at once.
+                waiting[place] = reply
+        if not waiting:
+            done.callback(replies)
+        for place, reply in list(waiting.items()):
+            reply.addBoth(took, place)
+        return done
+
+    def read_chunk(self, digest: bytes) -> Deferred[bytes]:
+        return self._chunks.read(digest).addErrback(self._unread, digest)
+
+    def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
+        self._on_chunk_written(digest)
+        self._records.free(self._records.uses.add_upload(digest, upload))
+        if self._chunks.has(digest):
+            # The chunk may be being deleted at this very moment. Write it after that.
+            written = self._records.run_between_commits(lambda: None)
+            written.addCallback(lambda _: self._chunks.write(digest, data))
+        else:
+            written = self._chunks.write(digest, data)
+        return written.addErrback(self._not_written, digest, upload)
+
+    def _not_written(self, failure: Failure, digest: bytes, upload: bytes) -> Failure:
+        uses = self._records.uses
+        self._records.free(uses.end_upload([digest], upload))
+        if failure.check(StorageFull):
+            # Free disk space matters more now than the chunks that slow downloads still need.
+            self._records.free(uses.give_up(len(uses)))
+        return failure
+
+    def _unread(self, failure: Failure, digest: bytes) -> Failure:
+        if isinstance(failure.value, StorageFault):
+            self._on_chunk_unreadable(digest, failure.value)
+        return failure
+
+    def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
+        found = self._records.fetch(op.bucket_id, op.key, whole=op.full, replaces=op.replaces)
+        if isinstance(found, Record):
+            return self._read_reply(found, op)
+        return found.addCallback(self._read_reply, op)
+
+    def _read_reply(self, record: Record, op: peer_messages.Read) -> PeerReply:
+        awaits = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
+        return peer_messages.ReadReply(record, awaits)
+
+    def _stamps_loaded(self, op: peer_messages.StampRead) -> PeerReply | Deferred[PeerReply]:
+        wanted = [(op.bucket_id, op.key)] + [(bucket_id, key) for bucket_id, key, _ in op.others]
+        return self._records.when_loaded(wanted, partial(self._stamps, op))
+
+    def _stamps(self, op: peer_messages.StampRead) -> PeerReply:
+        if not op.others:
+            return peer_messages.StampReply(*self._stamp(op.bucket_id, op.key, op.write))
+        answers = []
+        for question in ((op.bucket_id, op.key, op.write), *op.others):
+            try:
+                answers.append(self._stamp(*question))
+            except DynamoError:  # The peer asks again for this key alone, and then gets the error.
+                answers.append((peer_messages.STAMP_UNKNOWN, False))
+        return peer_messages.StampReply(*answers[0], tuple(answers[1:]))
+
+    def _stamp(self, bucket_id: bytes, key: bytes, write: bytes) -> peer_messages.StampAnswer:
+        """Return the highest stamp of a key, and True if the write is known."""
+        record, is_lost = self._records.read_replaced(bucket_id, key, whole=False)
+        # The stamp of a lost version is not known, but it is at most the highest that this node
+        # has given or seen.
+        stamp = self._last_stamp() if is_lost else 0
+        for version in record.versions:
+            stamp = max(stamp, version.stamp)
+        return stamp, bool(write) and record.has_write(write)
+
+    def _merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
+        latest = self._keeps_latest(op)
+        if op.hint_for:
+            stored = self._records.store_for_other(
+                op.hint_for, op.bucket_id, op.key, op.record, latest=latest
+            )
+        else:
+            stored = self._records.merge(op.bucket_id, op.key, op.record, latest=latest)
+        return stored.addCallback(self._merged, op)
+
+    def _keeps_latest(self, op: peer_messages.Merge) -> bool:
+        """Return True if only the latest version is kept.
+
+        The sender may have slept while the bucket was changed to keep siblings.
+        """
+        return op.latest and self._buckets.may_keep_latest(op.bucket_id)
+
+    def _merged(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
+        if isinstance(outcome, DynamoError):
+            return error_codec.encode_error(outcome)
+        self._reserver.settle((op.bucket_id, op.key), outcome)
+        return peer_messages.MergeReply(outcome.context)
+
+    def _scan_loaded(self, op: peer_messages.Scan) -> PeerReply | Deferred[PeerReply]:
+        start, limit = max(op.after, op.prefix), min(op.limit, SCAN_LIMIT)
+        return self._records.when_range_loaded(op.bucket_id, start, limit, partial(self._scan, op))
+
+    def _scan(self, op: peer_messages.Scan) -> PeerReply:
+        entries: list[tuple[bytes, Record]] = []
+        size = 0
+        limit = min(op.limit, SCAN_LIMIT)
+        if op.file:
+            awaits = self._read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
+        else:
+            awaits = self._read_dependencies.members_awaited_for_listing(op.bucket_id, op.strict)
+        corrupt: set[bytes] | None = set() if op.marks_corrupt else None
+        for key, record in self._records.scan(op.bucket_id, op.after, op.prefix, corrupt):
+            if op.file and key.partition(b"\0")[0] != op.prefix:
+                break
+            if len(entries) >= limit or size > SCAN_BYTES:
+                return _scanned(entries, False, awaits, corrupt)
+            entries.append((key, record if op.full else record.strip()))
+            size += len(key) + size_of(entries[-1][1])
+        return _scanned(entries, True, awaits, corrupt)
+
+    def _bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:
+        return peer_messages.BucketsReply(
+            (self._buckets.stored(op.name),), stamp=self._last_stamp()
+        )
+
+    def _bucket_merge(self, op: peer_messages.BucketMerge) -> Deferred[PeerReply]:
+        merged = self._buckets.merge(op.buckets)
+        return merged.addCallback(lambda held: peer_messages.BucketsReply(tuple(held)))
+
+    def _bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
+        names = sorted(n for n in self._buckets.states if n > op.after)
+        page = first_page(self._buckets.states[n] for n in names)
+        return peer_messages.BucketsReply(page, len(page) == len(names))
+
+    def _bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
+        is_complete, records = not self._read_dependencies.has_missed_writes, self._records
+        return peer_messages.BucketSizesReply(
+            records.list_sizes(), is_complete, records.list_hidden()
+        )
+
+    def _chunks_verify(self, op: peer_messages.ChunksVerify) -> Deferred[PeerReply]:
+        return Deferred.fromCoroutine(answer_verify(self, op))
+
+    def _chunks_missing(self, op: peer_messages.ChunksMissing) -> PeerReply | Deferred[PeerReply]:
+        def look() -> PeerReply:
+            return peer_messages.ChunksReply(self._records.missing_chunks(op.digests))
+
+        if not op.upload:
+            return look()
+        self._records.uses.renew_upload(op.upload)
+        for digest in op.digests:
+            self._records.free(self._records.uses.add_upload(digest, op.upload))
+        # This runs after chunks that are being freed now, so that all it finds here will stay.
+        return self._records.run_between_commits(look)
+
+    def _chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
+        self._records.uses.end_upload(op.digests, op.upload)
+        # A large file has so many chunks that the writes of this batch must not wait for them.
+        self._records.free(op.digests)
+        return peer_messages.ChunksReply(())
+
+    def _inspect_loaded(self, op: peer_messages.Inspect) -> PeerReply | Deferred[PeerReply]:
+        return self._records.when_loaded([(op.bucket_id, op.key)], partial(self._inspect, op))
+
+    def _inspect(self, op: peer_messages.Inspect) -> PeerReply:
+        owned, held, targets = self._records.read_owned_and_held(op.bucket_id, op.key, whole=False)
+        exchanged = self._tree_responder.last_compared(op.bucket_id, op.key)
+        return peer_messages.InspectReply(owned, held, targets, exchanged)
+
+
+def _refuse(op: PeerRequest) -> PeerReply:
+    """Stand in for a handler that the node has not added yet."""
+    raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
+
+
+def _scanned(
+    entries: list[tuple[bytes, Record]],
+    done: bool,
+    awaits: tuple[str, ...],
+    corrupt: set[bytes] | None,
+) -> PeerReply:
+    marked = tuple([key for key, _ in entries if key in corrupt]) if corrupt else ()
+    return peer_messages.ScanReply(tuple(entries), done, awaits, marked)
+
+
+def _fault(failure: Failure) -> PeerReply:
+    error = failure.value
+    if isinstance(error, DynamoError):
+        return error_codec.encode_error(error)
+    return error_codec.encode_error(NotReady(f"{type(error).__name__}: {error}"))
+
+
+REPLIES_BYTES_MAX = 16 * 1024 * 1024
+"""Bytes of records in one message, if it has more than one."""
+
+
+def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
+    """Return the replies, with `AGAIN` in place of records that do not fit into one message.
+
+    A batch of reads is small, but it may ask for hundreds of large records. The peer asks for the
+    missing ones in its next batch. The first reply always stays, so that each batch has a result.
+    """
+    if len(replies) < 2:
+        return replies
+    fit: list[PeerReply] = []
+    size = 0
+    for reply in replies:
+        each = size_of(reply.record) if isinstance(reply, ReadReply | ReserveReply) else 0
+        if type(reply) is Promised and reply.proposal is not None:
+            each = size_of(reply.proposal.record)
+        if each and fit and size + each > REPLIES_BYTES_MAX:
+            fit.append(AGAIN)
+            continue
+        size += each
+        fit.append(reply)
+    return fit

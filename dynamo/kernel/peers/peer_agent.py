@@ -1,0 +1,368 @@
+"""Connections to peers, as an agent for treq.
+
+Most requests to a peer are small, so their fixed cost counts. Twisted's own agent can talk to any
+server, and needs three times the processor time for such a request. This one does only what nodes
+need of each other: one request at a time on each connection, and an answer that is read as a whole.
+
+It never sends a request twice by itself, because only the coordinator knows whether a write may be
+repeated.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.endpoints import (
+    HostnameEndpoint,
+    TCP4ClientEndpoint,
+    TCP6ClientEndpoint,
+)
+from twisted.internet.error import ConnectionLost
+from twisted.internet.interfaces import (
+    IAddress,
+    IConsumer,
+    IDelayedCall,
+    IOpenSSLContextFactory,
+    IProtocol,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+)
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.tcp import Connection
+from twisted.protocols.tls import TLSMemoryBIOFactory
+from twisted.python.failure import Failure
+from twisted.web.client import URI, ResponseDone
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgent, IBodyProducer, IResponse
+from zope.interface import implementer
+
+from dynamo.errors import PeerBroke
+from dynamo.kernel.peers.member_tls import MemberDialler
+from dynamo.runtime.direct_write import DirectWriter
+from dynamo.runtime.stalls import timed
+
+SCHEME = b"http://"
+CONNECT_S = 2.0
+IDLE_MAX = 16
+"""Idle connections that are kept open to one peer."""
+
+IDLE_S = 30.0
+"""An idle connection is closed after this time, or at most twice this time. The peer would close it
+after 75 seconds."""
+
+ANY_MEMBER = "any"
+"""Stands for the name of a member that is not known yet. A certified name is a hash."""
+
+TRANSFER_BYTES = 1024 * 1024
+"""Bytes that one system call may send. A chunk has as many."""
+
+READ_BYTES = 64 * 1024
+"""Bytes that one system call may receive, until an answer turns out to be larger. To reserve memory
+for a whole chunk each time would make a small request a quarter more expensive."""
+
+ANSWER_BYTES_MAX = 64 * 1024 * 1024
+"""A peer that sends a larger answer breaks the protocol. This bounds the memory of one request."""
+
+PEERS_MAX = 4096
+"""Addresses that are remembered."""
+
+OWN_FIELDS = b"x-dynamo-"
+"""The beginning of the headers that are read of an answer. Above all, `Content-Encoding` is not:
+treq would unpack such an answer, beyond any limit."""
+
+_DONE = Failure(ResponseDone())
+
+
+@implementer(IBodyProducer)
+class WholeBody:
+    """The body of a request to a peer. It is in memory, and is written at once."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data, self.length = data, len(data)
+
+    def startProducing(self, consumer: IConsumer) -> Deferred[None]:
+        consumer.write(self.data)
+        return succeed(None)
+
+    def pauseProducing(self) -> None:
+        """Do nothing, because all is written."""
+
+    resumeProducing = stopProducing = pauseProducing
+
+
+@implementer(IResponse)
+class PeerResponse:
+    """The answer of a peer, with its whole body."""
+
+    version = (b"HTTP", 1, 1)
+    phrase = b""
+    request = None
+    previousResponse = None
+
+    def __init__(self, code: int, headers: Headers, body: bytes) -> None:
+        self.code = code
+        self.headers = headers
+        self.length = len(body)
+        self._body = body
+
+    def deliverBody(self, protocol: IProtocol) -> None:
+        protocol.dataReceived(self._body)
+        protocol.connectionLost(_DONE)
+
+    def setPreviousResponse(self, response: IResponse) -> None:
+        """Do nothing, because peers redirect nobody."""
+
+
+@attrs.define(eq=False)
+class _Peer:
+    """The way to one address, and the idle connections to it, the last used one at the end."""
+
+    endpoint: IStreamClientEndpoint
+    host: bytes
+    """The value of the header `Host`."""
+    idle: list[PeerConnection] = attrs.field(factory=list)
+    idle_max: int = IDLE_MAX
+
+
+class PeerConnection(Protocol):
+    """An open connection. It carries one request at a time, and waits in `_Peer.idle` between."""
+
+    transport: Any
+
+    def __init__(self, peer: _Peer) -> None:
+        self._peer = peer
+        self._writer: DirectWriter | None = None
+        """None with TLS."""
+        self._answer: Deferred[IResponse] | None = None
+        self._fields: dict[bytes, bytes] = {}
+        self._body: list[bytes] = []
+        # The parser calls the attributes whose names begin with `on_`.
+        self.on_header, self.on_body = self._fields.__setitem__, self._body.append
+        self._parser = HttpResponseParser(self)
+        self._size = 0
+        self._is_complete = False
+        self._is_last = False
+        """True if the peer closes the connection after its answer."""
+        self.is_unused = False
+        """True if there was no request since the agent last looked for unused connections."""
+
+    def connectionMade(self) -> None:
+        if isinstance(self.transport, Connection):
+            self._writer = DirectWriter(self.transport)
+        # Every request is written as a whole, so there is nothing to wait for (Nagle's algorithm).
+        self.transport.setTcpNoDelay(True)
+        # Twisted sends at most 128 KiB at a time. With this, a whole chunk needs one system call.
+        self.transport.SEND_LIMIT = TRANSFER_BYTES
+        self.transport.bufferSize = READ_BYTES
+
+    def ask(self, request: bytes) -> Deferred[IResponse]:
+        """Send a request. To cancel the Deferred breaks the connection."""
+        self.is_unused = False
+        self._answer = Deferred(self._give_up)
+        (self._writer or self.transport).write(request)
+        return self._answer
+
+    def _give_up(self, _: object) -> None:
+        self._answer = None
+        self.transport.abortConnection()
+
+    def close(self) -> None:
+        """Close an idle connection."""
+        self._peer.idle.remove(self)  # Now, so that no request takes it before it is closed.
+        self.transport.loseConnection()
+
+    @timed
+    def dataReceived(self, data: bytes) -> None:
+        if self._answer is None:
+            if self in self._peer.idle:
+                self.close()  # Nobody has asked for these bytes.
+            return
+        self._size += len(data)
+        if len(data) == READ_BYTES:
+            self.transport.bufferSize = TRANSFER_BYTES
+        try:
+            self._parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            self._break(error)
+            return
+        if self._size > ANSWER_BYTES_MAX:
+            self._break(PeerBroke(self._peer.host.decode(), "sent an answer that is too large"))
+        elif self._is_complete:
+            self._finish()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self in self._peer.idle:
+            self._peer.idle.remove(self)
+        if reason.check(ConnectionLost):
+            # The peer was probably restarted, so the other connections lead nowhere either.
+            for connection in list(self._peer.idle):
+                connection.close()
+        self._fail(reason)
+
+    def _break(self, error: Exception) -> None:
+        self.transport.abortConnection()
+        self._fail(Failure(error))
+
+    def _fail(self, reason: Failure) -> None:
+        answer, self._answer = self._answer, None
+        if answer is not None:
+            answer.errback(reason)
+
+    def _finish(self) -> None:
+        code, body = self._parser.get_status_code(), b"".join(self._body)
+        headers = Headers()
+        for name, value in self._fields.items():
+            if name.lower().startswith(OWN_FIELDS):
+                headers.addRawHeader(name, value)
+        response = PeerResponse(code, headers, body)
+        self._fields.clear()
+        self._body.clear()
+        answer, self._answer = self._answer, None
+        idle = self._peer.idle
+        self.transport.bufferSize = READ_BYTES
+        if len(idle) < self._peer.idle_max and not self._is_last:
+            self._size, self._is_complete = 0, False
+            idle.append(self)
+        else:
+            self.transport.loseConnection()
+        if answer is not None:
+            answer.callback(response)
+
+    def on_message_complete(self) -> None:
+        self._is_complete = True
+        self._is_last = not self._parser.should_keep_alive()
+
+
+class _Dial(Factory):
+    """A try to connect to a peer. The log has no line for it, because many fail."""
+
+    noisy = False
+
+    def __init__(self, connection: PeerConnection) -> None:
+        self._connection = connection
+
+    def buildProtocol(self, addr: IAddress | None) -> PeerConnection:
+        return self._connection
+
+
+@implementer(IAgent)
+class PeerAgent:
+    """All connections of a node to its peers. `reactor` opens them.
+
+    Requests to a `dynamo.kernel.peers.http_client.secured_address` use `tls`.
+    """
+
+    def __init__(self, reactor: Any, tls: IOpenSSLContextFactory | None = None) -> None:
+        self._reactor, self._tls = reactor, tls
+        self._peers: dict[bytes, _Peer] = {}
+        self._look: IDelayedCall | None = None
+
+    def request(
+        self,
+        method: bytes,
+        uri: bytes,
+        headers: Headers | None = None,
+        bodyProducer: Any = None,
+    ) -> Deferred[IResponse]:
+        """Send a request. `bodyProducer` is a `WholeBody`, if there is a body.
+
+        The Deferred fails if the connection cannot be opened, or if it breaks before the answer is
+        complete.
+        """
+        end = uri.index(b"/", len(SCHEME))
+        peer = self._peers.get(uri[:end]) or self._add_peer(uri[:end])
+        data: bytes = b"" if bodyProducer is None else bodyProducer.data
+        lines = [b"%b %b HTTP/1.1\r\nHost: %b" % (method, uri[end:], peer.host)]
+        if headers is not None:
+            for name, values in headers.getAllRawHeaders():
+                lines += [b"%b: %b" % (name, value) for value in values]
+        if method != b"GET":
+            lines.append(b"Content-Length: %d" % len(data))
+        request = b"\r\n".join([*lines, b"", data])
+        if peer.idle:
+            return peer.idle.pop().ask(request)
+        if self._look is None:
+            self._look = self._reactor.callLater(IDLE_S, self._close_unused)
+        connected: Deferred[Any] = peer.endpoint.connect(_Dial(PeerConnection(peer)))
+        answer: Deferred[IResponse] = connected.addCallback(PeerConnection.ask, request)
+        return answer
+
+    def close(self) -> None:
+        """Close all idle connections now, and the others after their answers."""
+        if self._look is not None:
+            self._look.cancel()
+            self._look = None
+        for peer in self._peers.values():
+            peer.idle_max = 0
+            for connection in list(peer.idle):
+                connection.close()
+
+    def start_over(self) -> None:
+        """Open new connections from now on. Those in use are closed after their answers."""
+        self.close()
+        self._peers.clear()
+
+    def _close_unused(self) -> None:
+        """Close the connections that nobody has used since the last call."""
+        idle = [connection for peer in self._peers.values() for connection in peer.idle]
+        for connection in idle:
+            if connection.is_unused:
+                connection.close()
+            connection.is_unused = True
+        self._look = self._reactor.callLater(IDLE_S, self._close_unused) if idle else None
+
+    def _add_peer(self, where: bytes) -> _Peer:
+        """Remember how to reach `where`, the beginning of a URL up to its path."""
+        if len(self._peers) >= PEERS_MAX:
+            self.start_over()
+        if any(not 0x20 < byte < 0x7F for byte in where):
+            raise ValueError(f"{where!r} is not a valid address of a peer")
+        name, _, host = where[len(SCHEME) :].rpartition(b"@")
+        peer = self._peers[where] = _Peer(self._endpoint(URI.fromBytes(SCHEME + host), name), host)
+        return peer
+
+    def _endpoint(self, uri: URI, name: bytes) -> IStreamClientEndpoint:
+        """Return an endpoint that connects to the host of `uri`, with TLS if `name` is given."""
+        plain = self._plain_endpoint(uri)
+        if not name or self._tls is None:
+            return plain
+        dialler = MemberDialler(self._tls, name.decode().replace(ANY_MEMBER, ""))
+        return _SecuredEndpoint(plain, dialler, self._reactor)
+
+    def _plain_endpoint(self, uri: URI) -> IStreamClientEndpoint:
+        # HostnameEndpoint tries several addresses of a name, 0.3 s apart. For an IP address that
+        # would only delay the news that the connection was refused.
+        host = uri.host.decode()
+        if isIPAddress(host):
+            return TCP4ClientEndpoint(self._reactor, host, uri.port, CONNECT_S)
+        if isIPv6Address(host):
+            return TCP6ClientEndpoint(self._reactor, host, uri.port, CONNECT_S)
+        return HostnameEndpoint(self._reactor, uri.host, uri.port, timeout=CONNECT_S)
+
+
+@implementer(IStreamClientEndpoint)
+class _SecuredEndpoint:
+    """An endpoint whose connections use TLS.
+
+    Twisted's `wrapClientTLS` does the same, but with the global reactor.
+    """
+
+    def __init__(
+        self, endpoint: IStreamClientEndpoint, dialler: MemberDialler, reactor: Any
+    ) -> None:
+        self._endpoint, self._dialler, self._reactor = endpoint, dialler, reactor
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        secured = TLSMemoryBIOFactory(self._dialler, True, protocolFactory, self._reactor)
+        return self._endpoint.connect(secured).addCallback(_unwrap)
+
+
+def _unwrap(protocol: IProtocol) -> IProtocol:
+    """Return the protocol that talks inside a TLS connection."""
+    secured: Any = protocol
+    inside: IProtocol = secured.wrappedProtocol
+    return inside

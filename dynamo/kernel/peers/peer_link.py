@@ -1,0 +1,164 @@
+"""HTTP requests to one peer: they are signed or encrypted, limited in time, and sent with treq.
+
+Every request ends. Without an answer it raises a `PeerFault`, and failure detection hears of it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import treq
+from hyperlink import EncodedURL
+from OpenSSL import SSL
+from treq.client import HTTPClient
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.error import ConnectError, ConnectingCancelledError
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IResponse
+
+from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
+from dynamo.kernel.peers.http_client import NO_COOKIES, peer_url, secured_address
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.wire.member_certificates import certified_name
+from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
+
+OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
+
+SILENT_S = 1.0
+"""If a request is cancelled after this many seconds of silence, that counts against the peer."""
+
+
+class PeerLink:
+    """The way to the member `name`, which listens at `address` ("host:port").
+
+    `clock` is the reactor, and `wall_clock` returns seconds since the epoch. `timeout` is the usual
+    limit of a request in seconds. `evidence(name, ok)` is called after each request, for failure
+    detection. `is_secured()` returns True if requests go over TLS. Without it, none do.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        address: str,
+        *,
+        http: HTTPClient,
+        clock: Any,
+        wall_clock: Callable[[], float],
+        signer: Signer,
+        timeout: float,
+        evidence: Callable[[str, bool], None],
+        is_secured: Callable[[], bool] | None = None,
+    ) -> None:
+        self.name, self.address = name, address
+        self._secured_address = secured_address(address, certified_name(name) if name else "")
+        self._http = http
+        self.clock, self._wall_clock = clock, wall_clock
+        self._signer = signer
+        self._timeout = timeout
+        self._evidence = evidence
+        self._is_secured = is_secured
+        self._ahead_s = 0.0
+        """Seconds by which the peer's clock is ahead of this node's."""
+        self._timeouts: TimeoutQueue | None = None
+        """One timer for all requests with the usual limit. Most members never need it."""
+
+    async def ask(
+        self, method: str, path: str, body: bytes = b"", timeout: float | None = None
+    ) -> tuple[int, bytes]:
+        """Send one request, and return the status and the body of the answer.
+
+        A signature contains the time and expires soon. If the peer refuses it, it tells its own
+        time, and the request is signed again with that. So a wrong clock costs one more request.
+        """
+        timeout = self._timeout if timeout is None else timeout
+        for is_repeated in (False, True):
+            where, headers = self.address, None
+            if self._is_secured is not None and self._is_secured():
+                where = self._secured_address
+            elif self._signer.signs:
+                headers = self._sign(method.encode(), path.encode(), body)
+            began, timer = self.clock.seconds(), None
+            try:
+                asked = self._send(method, peer_url(where, path), headers, body)
+                timer = self._start_timer(timeout, asked.cancel)
+                response = await asked
+                data = await treq.content(response)
+            except Exception as error:
+                if timer is not None and not timer.active():
+                    self._evidence(self.name, False)
+                    raise PeerUnreachable(self.name, f"said nothing for {timeout:g} s") from error
+                if timer is not None:
+                    timer.cancel()
+                raise self._report_fault(error, self.clock.seconds() - began) from error
+            timer.cancel()
+            self._evidence(self.name, True)
+            if response.code != 401:
+                return response.code, data
+            if is_repeated or (told := _time_of(response)) is None:
+                break
+            self._ahead_s = told - self._wall_clock()
+        raise PeerBroke(self.name or self.address, OTHER_SECRET)
+
+    def give_up(self) -> None:
+        """Let the requests with the usual limit time out now."""
+        if self._timeouts is not None:
+            self._timeouts.expire()
+
+    def _send(
+        self, method: str, url: EncodedURL, headers: Headers | None, body: bytes
+    ) -> Deferred[Any]:
+        """Begin a request. Its answer is read once, so treq need not keep a copy."""
+        return self._http.request(
+            method,
+            url,
+            headers=headers,
+            data=body,
+            cookies=NO_COOKIES,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=self.clock,
+        )
+
+    def _sign(self, method: bytes, path: bytes, body: bytes) -> Headers:
+        """Return the headers that prove a request to be a member's."""
+        now = self._wall_clock() + self._ahead_s
+        headers = Headers({HEADER: [self._signer.sign(now, method, path, body)]})
+        if len(body) > ANNOUNCED_FROM:
+            headers.addRawHeader(ANNOUNCED, self._signer.announce(now, method, path, len(body)))
+        return headers
+
+    def _start_timer(self, seconds: float, late: Callable[[], None]) -> Any:
+        """Call `late` after so many seconds. Return a timer with `active()` and `cancel()`."""
+        if seconds != self._timeout:
+            return self.clock.callLater(seconds, late)
+        if self._timeouts is None:
+            self._timeouts = TimeoutQueue(self.clock, seconds)
+        return self._timeouts.start_timeout(late)
+
+    def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:
+        """Tell failure detection of an error that counts against the peer. Return it as a fault."""
+        if isinstance(error, PeerBroke):
+            return error
+        if isinstance(error, CancelledError):
+            # A read is often cancelled because other replicas were faster. That is no fault.
+            if waited_s >= SILENT_S:
+                self._evidence(self.name, False)
+            return PeerUnreachable(self.name, "did not answer before the request was cancelled")
+        self._evidence(self.name, False)
+        if isinstance(error, ConnectError | ConnectingCancelledError):
+            return PeerUnreachable(self.name, "refused the connection", sent=False)
+        if isinstance(error, SSL.Error):
+            # One of the two does not know the other's secret, or this is another node.
+            return PeerBroke(self.name or self.address, OTHER_SECRET)
+        return PeerUnreachable(self.name, f"the request failed ({error})")
+
+
+def _time_of(response: IResponse) -> float | None:
+    """Return the time that a peer tells when it refuses a signature, or None if it tells none."""
+    try:
+        told = float(response.headers.getRawHeaders(TIME, [b""])[0])
+    except ValueError:
+        return None
+    return told if math.isfinite(told) else None

@@ -1,0 +1,245 @@
+"""The stored data of another node, reached over peer HTTP.
+
+Requests wait in several queues, one for each kind of work (`QUEUES`). So a read never waits behind
+a write that has to reach the disk. Chunks are not queued. Each of them is a request of its own.
+
+`dynamo.kernel.peers.peer_link` sends each batch and each chunk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from urllib.parse import quote
+
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionLost
+
+from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
+from dynamo.features.conditions import messages as proposal_messages
+from dynamo.features.deliveries.messages import DeliveriesRead
+from dynamo.features.feed import messages as feed_messages
+from dynamo.features.first_release import messages as first_release
+from dynamo.features.multicore.messages import HostQuestion
+from dynamo.kernel.interfaces import SpokenVersions
+from dynamo.kernel.peers.batch_queue import BatchQueue
+from dynamo.kernel.peers.older_peers import SINCE, call_older
+from dynamo.kernel.peers.peer_link import PeerLink
+from dynamo.kernel.wire import control_messages, node_info, peer_messages
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+
+QUEUES: dict[type[PeerRequest], str] = {
+    peer_messages.Read: "read",
+    peer_messages.Reserve: "read",
+    peer_messages.Inspect: "read",
+    peer_messages.BucketRead: "read",
+    peer_messages.BucketList: "read",
+    peer_messages.BucketClaim: "read",
+    peer_messages.BucketSizes: "read",
+    peer_messages.ChunksMissing: "chunks",
+    peer_messages.ChunksKeep: "chunks",
+    peer_messages.ChunksVerify: "verify",
+    peer_messages.Scan: "scan",
+    peer_messages.TreeRoots: "tree",
+    peer_messages.TreeLevel: "tree",
+    peer_messages.TreeKeys: "tree",
+    peer_messages.Pull: "pull",
+    control_messages.TombstoneCheck: "reap",
+    control_messages.TombstoneDrain: "reap",
+    control_messages.TombstoneFence: "reap",
+    control_messages.TombstonePurge: "reap",
+    control_messages.LayoutRead: "agree",
+    control_messages.LayoutPrepare: "agree",
+    control_messages.LayoutAccept: "agree",
+    control_messages.LayoutLearn: "agree",
+    peer_messages.Merge: "write",
+    peer_messages.StampRead: "read",
+    peer_messages.BucketMerge: "write",
+    peer_messages.BucketForward: "pass",
+    peer_messages.ChunksDiscard: "write",
+    first_release.Coordinate: "forward",
+    proposal_messages.Prepare: "promise",
+    proposal_messages.Accept: "write",
+    proposal_messages.TakeOver: "agree",
+    feed_messages.FeedRead: "feed",
+    feed_messages.FeedLook: "feed",
+    feed_messages.FeedWake: "feed",
+    DeliveriesRead: "pass",
+    HostQuestion: "pass",
+}
+"""The queue that each kind of request waits in."""
+IN_FLIGHT = {
+    "read": 1,
+    "chunks": 2,
+    "verify": 2,
+    "scan": 2,
+    "tree": 1,
+    "pull": 2,
+    "reap": 1,
+    "agree": 4,
+    "promise": 2,
+    "feed": 2,
+    "write": 1,
+    "pass": 4,
+    "forward": 4,
+}
+"""The number of batches of one queue that may be on their way to a peer at the same time."""
+REFUSALS = (400, 413)
+"""The HTTP statuses of a peer that cannot read a batch, or finds it too large."""
+
+
+class RemoteReplica:
+    """The stored data of the member at the other end of `link`.
+
+    `origin()` returns what each message says about this node's disk, and `heard` receives what a
+    peer's reply says.
+
+    `filled` is shared by all replicas of this node. It contains every queue that is not empty.
+    `is_slow()` returns True while this node's disk is slow, because the peer's disk is then likely
+    to be slow too. `protocol` knows the peer's version. Without it, the peer has the newest.
+    """
+
+    def __init__(
+        self,
+        link: PeerLink,
+        *,
+        origin: Callable[[], MessageOrigin | None] = lambda: None,
+        heard: Callable[[MessageOrigin], None] = lambda origin: None,
+        filled: set[BatchQueue] | None = None,
+        is_slow: Callable[[], bool] = lambda: False,
+        protocol: SpokenVersions | None = None,
+    ) -> None:
+        self.name, self.address = link.name, link.address
+        self._link = link
+        self._origin = origin
+        self._heard = heard
+        self._queues: dict[str, BatchQueue] = {}
+        self._filled = filled
+        self._is_slow = is_slow
+        self._protocol = protocol
+
+    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+        kind = type(op)
+        if kind in SINCE and self._is_before(SINCE[kind]):
+            return call_older(self.name, op, self.call)
+        name = QUEUES[kind]
+        return (self._queues.get(name) or self._add_queue(name)).call(op)
+
+    def call_when_sent(
+        self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
+    ) -> Deferred[PeerReply]:
+        if kind in SINCE and self._is_before(SINCE[kind]):
+            return self.call(make())
+        name = QUEUES[kind]
+        return (self._queues.get(name) or self._add_queue(name)).call(make)
+
+    def _is_before(self, version: int) -> bool:
+        """Return True if the peer is known to speak only versions before this one."""
+        return self._protocol is not None and 0 < self._protocol.version_of(self.name) < version
+
+    def give_up(self) -> None:
+        error = PeerUnreachable(self.name, "went away", sent=False)
+        for queue in list(self._queues.values()):
+            queue.fail_waiting(error)
+        self._link.give_up()
+
+    def _add_queue(self, name: str) -> BatchQueue:
+        # Queues are made on demand: in a large cluster most members never talk to each other.
+        queue = self._queues[name] = BatchQueue(
+            self.name,
+            self._link.clock,
+            self._send_batch,
+            IN_FLIGHT[name],
+            self._filled,
+            is_slow=self._is_slow if name == "read" else lambda: False,
+            gathers=name == "read",
+        )
+        return queue
+
+    @property
+    def is_batching(self) -> bool:
+        return "read" in self._queues and self._queues["read"].is_batching
+
+    def read_chunk(self, digest: bytes) -> Deferred[bytes]:
+        return Deferred.fromCoroutine(self._read_chunk(digest))
+
+    def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
+        return Deferred.fromCoroutine(self._write_chunk(digest, data, upload))
+
+    async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
+        """Return the peer's name, its state, and what it has seen of `asker` (or of all members).
+
+        `timeout` is in seconds. Raises `PeerUnreachable` or `PeerBroke`.
+        """
+        path = "/peer/hello" + (f"?for={quote(asker)}" if asker else "")
+        _, data = await self._link.ask("GET", path, timeout=timeout)
+        try:
+            return node_info.decode_hello(data)
+        except PeerBroke as error:
+            raise PeerBroke(self.name or self.address, error.detail) from None
+
+    async def exchange_state(self, state: bytes, timeout: float) -> bytes:
+        """Send this node's list of members, and return the peer's. `timeout` is in seconds."""
+        code, data = await self._link.ask("POST", "/peer/state", state, timeout)
+        if code == 400 and b"other_cluster" in data:
+            raise PeerBroke(self.name or self.address, "belongs to another cluster.name")
+        if code != 200:
+            raise PeerBroke(self.name or self.address, f"answered {code} to a list of members")
+        return data
+
+    async def _send_batch(self, ops: Sequence[PeerRequest]) -> Sequence[PeerReply]:
+        """Send a batch and return its replies.
+
+        If the peer refuses the batch, send each half by itself. In the end only the operation
+        that the peer cannot take fails, and not the others of its batch.
+        """
+        if self._protocol is not None and self._protocol.is_refused(self.name):
+            raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
+        body = peer_messages.encode(ops, self._origin())
+        # `Coordinate` has a queue of its own. To repeat it would make a second version.
+        ask = self._link.ask if type(ops[0]) is first_release.Coordinate else self._ask
+        code, data = await ask("POST", "/peer/ops", body)
+        if code in REFUSALS and len(ops) > 1:
+            half = len(ops) // 2
+            return [*await self._send_batch(ops[:half]), *await self._send_batch(ops[half:])]
+        if code in REFUSALS:
+            why = f"answered {code} to an operation of {len(body)} bytes"
+            return [peer_messages.ErrorReply(PeerRefused.code, why)]
+        if code != 200:
+            raise PeerBroke(self.name, f"answered {code} to a batch")
+        origin, replies = peer_messages.open_replies(data)
+        if origin is not None:
+            self._heard(origin)
+        return replies
+
+    async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
+        """Send a request, and once more if its connection was reset.
+
+        After a power cut of the peer, an idle connection is dead, and only a request shows that.
+        """
+        try:
+            return await self._link.ask(method, path, body)
+        except PeerUnreachable as fault:
+            if not isinstance(fault.__cause__, ConnectionLost):
+                raise
+            with suppress(PeerUnreachable):
+                return await self._link.ask(method, path, body)
+            raise  # The first fault says that the peer may have got the request.
+
+    async def _read_chunk(self, digest: bytes) -> bytes:
+        code, data = await self._ask("GET", f"/peer/chunks/{digest.hex()}")
+        if code == 404:
+            raise MissingChunks((digest,))
+        if code != 200:
+            raise PeerBroke(self.name, f"answered {code} to a request for a chunk")
+        return data
+
+    async def _write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> None:
+        path = f"/peer/chunks/{digest.hex()}" + (f"?upload={upload.hex()}" if upload else "")
+        code, _ = await self._ask("PUT", path, data)
+        if code == 507:
+            raise StorageFull(f"The disk of {self.name} is full.")
+        if code != 200:
+            raise PeerBroke(self.name, f"answered {code} to a chunk")

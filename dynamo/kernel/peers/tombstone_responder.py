@@ -1,0 +1,121 @@
+"""Answers the requests by which all members agree to delete a tombstone.
+
+A tombstone may go when no older version of its key is left, on any disk or in any message. Its
+first owner finds that out (`dynamo.kernel.repair.tombstone_collector`). It sends four requests to
+every member, and each only after all have answered the one before:
+
+1. `TombstoneCheck`: does this node hold anything of the key besides this very tombstone? From now
+   on the node watches the key, and notes if anything is stored for it.
+2. `TombstoneDrain`: has all work ended that was in progress during the check and may carry an older
+   version? The node also returns a fence, which is the number of its next request.
+3. `TombstoneFence`: refuse all merges from before these fences. Was nothing stored for the key
+   since the check?
+4. `TombstonePurge`: delete the tombstone.
+
+docs/internals/tombstones.md explains why that is enough. While the ring changes, the first three
+requests fail, because it is not settled who the members are. They also name the layout that they
+belong to, so a change between two of them ends the attempt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import BadRequest, NotReady
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.quorum.barriers import GracePeriods, RequestFences
+from dynamo.kernel.storage.records import purge
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire import control_messages
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+
+GRAVES_MAX = 1024
+"""Keys in one request."""
+
+
+def ring_of(view: ClusterView) -> str:
+    """Return a text that names the ring and the layout. Requests about tombstones carry it."""
+    return f"{view.ring.version}/{view.layout.version}"
+
+
+@attrs.define(eq=False)
+class TombstoneResponder:
+    """The handlers of requests about tombstones, and what this node remembers between them."""
+
+    records: RecordStore
+    view: ClusterView
+    actor: Callable[[], str]
+    wall_ms: Callable[[], int]
+    """Return milliseconds since the epoch."""
+
+    origin: Callable[[], MessageOrigin | None]
+    """Return what this node's next request will say of its sender. None while the node has not
+    stored the number of this start yet."""
+
+    grace: GracePeriods
+    min_layout: Callable[[], int]
+    """Return the lowest layout version whose requests this node accepts."""
+
+    fences: RequestFences = attrs.field(factory=RequestFences)
+    reaped: int = 0
+    """Tombstones deleted from this disk."""
+
+    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+        """Return the handler of each request, for
+        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        return {
+            control_messages.TombstoneCheck: self._check_tombstones,
+            control_messages.TombstoneDrain: self._drain,
+            control_messages.TombstoneFence: self._fence,
+            control_messages.TombstonePurge: self._purge,
+        }
+
+    def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
+        self._require_same_ring(op.ring, len(op.graves))
+        # Watch the keys before looking at them, so that no write can slip in between.
+        self.records.watches.watch(op.sender, op.number, [(i, key) for i, key, _ in op.graves])
+        looked = purge.can_purge(self.records, op.graves, self.wall_ms())
+        return looked.addCallback(lambda clean: control_messages.TombstoneCheckReply(tuple(clean)))
+
+    def _drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
+        self._require_same_ring(op.ring, 0)
+        fence = self.origin()
+        if fence is None:
+            raise NotReady("This node has just started and cannot number its requests yet.")
+        ended = not op.mark or self.grace.has_passed(op.mark)
+        return control_messages.TombstoneDrainReply(ended, self.grace.mark_moment(), fence)
+
+    def _fence(self, op: control_messages.TombstoneFence) -> PeerReply:
+        self._require_same_ring(op.ring, len(op.keys))
+        for fence in op.fences:
+            self.fences.raise_fence(fence)
+        intact = [self.records.watches.is_untouched(op.sender, op.number, key) for key in op.keys]
+        return control_messages.TombstoneCheckReply(tuple(intact))
+
+    def _purge(self, op: control_messages.TombstonePurge) -> Deferred[PeerReply]:
+        ready = [
+            (bucket_id, key, mark)
+            for bucket_id, key, mark in op.graves[:GRAVES_MAX]
+            if self.records.watches.is_untouched(op.sender, op.number, (bucket_id, key))
+        ]
+        buried = purge.purge_tombstones(self.records, self.actor(), ready)
+        return buried.addCallback(self._purged)
+
+    def _purged(self, gone: int) -> PeerReply:
+        self.reaped += gone
+        return control_messages.TombstoneCheckReply((True,) * gone)
+
+    def _require_same_ring(self, ring: str, number: int) -> None:
+        if self.view.layout.stage != "steady":
+            raise NotReady("The ring is changing.")
+        if ring != ring_of(self.view):
+            raise NotReady("This node has another list of members.")
+        if self.min_layout() < self.view.layout.version:
+            # A member that has just left the ring is not asked. Its old requests must be refused.
+            raise NotReady("Some members may still use an earlier list of members.")
+        if number > GRAVES_MAX:
+            raise BadRequest("bad_graves", f"One request may name at most {GRAVES_MAX} keys.")

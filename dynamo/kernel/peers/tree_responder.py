@@ -1,0 +1,173 @@
+"""Answers requests of other owners that compare their Merkle trees with this node's (Dynamo §4.7).
+
+A tree covers the keys of one partition. Buckets may ask for different numbers of copies, and two
+nodes own the same keys only for the same number. So there is a tree for each number, and `copies`
+says which one is meant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import BadRequest, NotReady
+from dynamo.kernel.peers.earlier_writes import EarlierWrites
+from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
+from dynamo.kernel.ring.ring import position
+from dynamo.kernel.storage.records.key_index import IndexEntry
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+
+PARTITIONS_MAX = 1024
+NODES_MAX = 256
+KEYS_MAX = 1000
+"""Keys that one answer covers at most, including those that are left out of it."""
+
+PULL_KEYS_MAX = 256
+PULL_BYTES = 512 * 1024
+"""An answer with records ends when it has this many bytes."""
+
+
+@attrs.define(eq=False)
+class TreeResponder:
+    """The handlers of requests about this node's Merkle trees."""
+
+    records: RecordStore
+    merkle_index: MerkleIndex
+    buckets: BucketTable
+    wall_clock: Callable[[], float]
+    """Return seconds since the epoch."""
+
+    lacking: Callable[[Pair], bool]
+    """Return True while this node still has to copy data back from a peer, after it lost its disk.
+    Until then that peer gets no root to compare, so it does not try to repair the differences."""
+
+    share: Callable[[], float]
+    """Return the share of time that background work may use on this node, from 0 to 1."""
+
+    exchanges: ExchangeHistory = attrs.field(factory=ExchangeHistory)
+    earlier_writes: EarlierWrites | None = None
+
+    def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+        """Return the handler of each request, for
+        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        return {
+            peer_messages.TreeRoots: self._roots_when_final,
+            peer_messages.TreeLevel: self._level,
+            peer_messages.TreeKeys: self._keys,
+            peer_messages.Pull: self._pull,
+        }
+
+    def basis(self) -> str:
+        """Return a fingerprint of the bucket states, which decide what the trees cover."""
+        return f"{self.buckets.digest()}/{self.buckets.default_copies}"
+
+    def note_comparison(self, pair: Pair, equal: bool, basis: str) -> None:
+        """Note a comparison of roots. `basis` is that of the other node."""
+        # Equal trees prove nothing if one of them does not have all keys yet.
+        if not self.buckets.spreading or basis == self.basis():
+            self.exchanges.record_comparison(pair, self.wall_clock(), equal)
+
+    def last_compared(self, bucket_id: bytes, key: bytes) -> float | None:
+        """Return when the key's partition was last compared with another owner's, in seconds since
+        the epoch, or None."""
+        return self.exchanges.last(self.merkle_index.shape.locate(position(bucket_id, key))[0])
+
+    def listing(
+        self, copies: int, partition: int, leaves: Sequence[int], after: bytes
+    ) -> tuple[dict[bytes, IndexEntry], bytes]:
+        """Return the next keys of some leaves by index key, in order, and where to go on.
+
+        `after` is where the last call ended. The result is complete up to the returned index key.
+        That is b"" if nothing is left. Keys of deleted buckets are left out, and so are keys of
+        buckets that want another number of copies.
+        """
+        found: dict[bytes, IndexEntry] = {}
+        view = self.records.engine.view()
+        listed = self.records.key_index.entries(
+            view, self.merkle_index.shape, partition, leaves, after
+        )
+        for seen, (place, entry) in enumerate(listed, start=1):
+            if self._counts(entry.bucket_id, copies):
+                found[place] = entry
+            if seen >= KEYS_MAX:
+                return found, place
+        return found, b""
+
+    def _counts(self, bucket_id: bytes, copies: int) -> bool:
+        return bucket_id in self.buckets.by_id and self.merkle_index.copies_of(bucket_id) == copies
+
+    def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
+        """Answer with the roots. A new owner compares only once, so it has to wait for them."""
+        earlier, is_new_owner = self.earlier_writes, not (op.refills or op.basis)
+        if earlier is None or not (is_new_owner and earlier.may_come):
+            return self._roots(op)
+        ended = Deferred.fromCoroutine(earlier.wait_for_end())
+        return ended.addCallback(lambda _: _no_roots(op) if earlier.may_come else self._roots(op))
+
+    def _roots(self, op: peer_messages.TreeRoots) -> PeerReply:
+        shape = self.merkle_index.shape
+        if op.of != shape.partitions or len(op.roots) != len(op.partitions):
+            raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
+        roots = []
+        if op.basis and op.basis != self.basis():
+            return _no_roots(op)
+        for partition, theirs in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
+            self._check(partition)
+            pair = (partition, op.sender, op.copies)
+            # While this node copies its lost data back, its root would only show what is missing.
+            known = op.refills or not self.lacking(pair)
+            mine = self.merkle_index.root(op.copies, partition) if known else b""
+            roots.append(mine)
+            if mine and theirs:
+                self.note_comparison(pair, mine == theirs, op.basis)
+                if op.unrepaired and mine != theirs:
+                    self.exchanges.record_unrepaired(pair, op.unrepaired)
+        return peer_messages.TreeRootsReply(tuple(roots))
+
+    def _level(self, op: peer_messages.TreeLevel) -> PeerReply:
+        shape = self.merkle_index.shape
+        self._check(op.partition)
+        if not self.merkle_index.is_counted(op.partition):
+            raise NotReady("This node has just started and is still counting its keys.")
+        if not 0 <= op.level < shape.depth or len(op.nodes) > NODES_MAX:
+            raise BadRequest("bad_tree", f"A tree has levels 0 to {shape.depth}.")
+        children = shape.children(op.level, op.nodes)
+        leaves = self.merkle_index.leaves(op.copies, op.partition)
+        return peer_messages.TreeLevelReply(shape.hashes(leaves, op.level + 1, children))
+
+    def _keys(self, op: peer_messages.TreeKeys) -> PeerReply:
+        self._check(op.partition)
+        leaves = sorted({leaf for leaf in op.leaves if 0 <= leaf < self.merkle_index.shape.leaves})
+        found, last = self.listing(op.copies, op.partition, leaves, op.after)
+        keys = tuple((p.bucket_id, p.key, p.fingerprint or 0) for p in found.values())
+        return peer_messages.TreeKeysReply(keys, last)
+
+    def _pull(self, op: peer_messages.Pull) -> Deferred[PeerReply]:
+        keys = op.keys[:PULL_KEYS_MAX]
+
+        def answer(found: list[bytes]) -> PeerReply:
+            for place, row in zip(keys, found, strict=False):
+                if row == CORRUPT_ROW:
+                    self.records.request_repair(*place)
+            return peer_messages.PullReply(tuple(found), self.share())
+
+        # These files are seldom in memory, so another thread reads them.
+        rows = partial(self.records.rows_to_send, keys, PULL_BYTES)
+        return self.records.preloader.call(rows).addCallback(answer)
+
+    def _check(self, partition: int) -> None:
+        if not 0 <= partition < self.merkle_index.shape.partitions:
+            raise BadRequest("bad_tree", f"There is no partition {partition}.")
+
+
+def _no_roots(op: peer_messages.TreeRoots) -> PeerReply:
+    """Return the answer that tells the sender to ask again later."""
+    return peer_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))

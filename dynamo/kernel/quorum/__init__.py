@@ -1,0 +1,1 @@
+"""Quorums: asking several nodes, and counting their answers."""

@@ -1,0 +1,249 @@
+"""Count the answers to a quorum write or read (Dynamo §4.5).
+
+The coordinator tells a tally which nodes it asked and what came back. The tally's `verdict` says if
+the quorum is reached. It becomes `lost` as soon as the quorum cannot be reached any more. Which
+nodes to ask, and how long to wait, is decided in `dynamo.kernel.coordinator`. Riak's
+`riak_kv_put_core` and `riak_kv_get_core` are built the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Set
+from typing import Literal
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.kernel.hosts import spoken_member
+from dynamo.kernel.model.record import EMPTY, Context, Record
+
+Verdict = Literal["pending", "won", "lost"]
+"""State of a quorum: not decided yet, reached, or out of reach."""
+
+
+def majority(n: int) -> int:
+    """Return the smallest number that is more than half of `n`."""
+    return n // 2 + 1
+
+
+@attrs.frozen
+class JointQuorum:
+    """Quorums of several groups of nodes, all of which must be met.
+
+    While the ring changes, a write needs W owners in each of two rings. The groups may overlap.
+    """
+
+    groups: tuple[tuple[frozenset[str], int], ...]
+    """Each group's members, and how many of them are needed."""
+
+    @classmethod
+    def of_group(cls, names: Iterable[str], needed: int) -> JointQuorum:
+        """Return the quorum of a single group."""
+        return cls(((frozenset(names), needed),))
+
+    def is_met(self, names: Set[str]) -> bool:
+        """Return True if `names` contains enough members of each group."""
+        for group, needed in self.groups:  # noqa: SIM110 - This is much quicker than `all`.
+            if len(group & names) < needed:
+                return False
+        return True
+
+    def without(self, name: str) -> JointQuorum:
+        """Return what is still needed if `name` is counted already."""
+        return JointQuorum(
+            tuple((group - {name}, needed - (name in group)) for group, needed in self.groups)
+        )
+
+    def shortfall(self, names: Set[str]) -> tuple[int, int]:
+        """Return (answered, needed) for the group that lacks the most answers."""
+        return min(
+            ((len(group & names), needed) for group, needed in self.groups),
+            key=lambda found: found[0] - found[1],
+        )
+
+
+class WriteTally(msgspec.Struct):
+    """The acknowledgements of one write.
+
+    Several nodes may stand for the same owner: the owner itself, and fallbacks for it. They count
+    as one. Otherwise two fallbacks for one owner could make a quorum of W=2 before any other owner
+    has the write, and a read of the other owners would not find it.
+    """
+
+    needed: int
+    """Acknowledgements that the write needs (W)."""
+
+    acks: dict[str, Context] = {}
+    """Nodes that have the write on disk, in order of arrival. Each has its causal context of the
+    key."""
+
+    open: set[str] = set()
+    """Nodes that were asked and have not answered."""
+
+    faults: dict[str, str] = {}
+    """Reason of each failure, by node."""
+
+    spare: int = 0
+    """Number of further nodes that could be asked."""
+
+    fallback_for: dict[str, str] = {}
+    """The owner that each fallback stands for."""
+
+    def add_question(self, name: str) -> None:
+        self.open.add(name)
+
+    def add_ack(self, name: str, context: Context) -> None:
+        self.open.discard(name)
+        self.faults.pop(name, None)
+        self.acks[name] = context
+
+    def add_fault(self, name: str, why: str) -> None:
+        self.open.discard(name)
+        if name not in self.acks:
+            self.faults[name] = why
+
+    @property
+    def verdict(self) -> Verdict:
+        acks, possible = len(self.acks), len(self.acks) + len(self.open)
+        if self.fallback_for:
+            owners = {self.fallback_for.get(name, name) for name in self.acks}
+            acks = len(owners)
+            possible = len(owners.union(self.fallback_for.get(name, name) for name in self.open))
+        if acks >= self.needed:
+            return "won"
+        return "lost" if possible + self.spare < self.needed else "pending"
+
+    def depends_on(self, name: str) -> bool:
+        """Return True if the write fails unless this node acknowledges it."""
+        return replace(self, open=self.open - {name}).verdict == "lost"
+
+    def fault_summary(self) -> str:
+        """Return all failures and missing answers as one clause for an error text."""
+        return fault_clause(self.faults, self.open)
+
+
+NOBODY: frozenset[str] = frozenset()
+
+
+class ReadTally(msgspec.Struct):
+    """The answers to one read.
+
+    An answer names the members on which it depends, because they may hold writes that the replica
+    missed. It counts towards R only after these members have answered the same read. Otherwise a
+    node that was down could report an acknowledged write as not found.
+
+    A fallback lacks everything written before its owner went down. So fallbacks count only if fewer
+    than R owners answer. By then every target must have been asked, and each must have answered,
+    failed or been silent until the caller lost patience. Owners in `gone` are not waited for.
+    """
+
+    needed: int
+    """Answers that the read needs (R)."""
+
+    records: dict[str, Record] = {}
+    """The record that each node answered with, in order of arrival."""
+
+    awaiting: dict[str, frozenset[str]] = {}
+    """The members on which each node's answer depends."""
+
+    open: set[str] = set()
+    """Nodes that were asked and have not answered."""
+
+    faults: dict[str, str] = {}
+    """Reason of each failure, by node."""
+
+    spare: int = 0
+    """Number of further nodes that could be asked."""
+
+    aside: set[str] = set()
+    """Nodes that are asked only because another answer depends on them. They never count towards
+    R."""
+
+    fallbacks: frozenset[str] = NOBODY
+    """Targets that are fallbacks for an owner."""
+
+    gone: frozenset[str] = NOBODY
+    """Owners that are believed to be down."""
+
+    unasked: int = 0
+    """Number of targets that were not asked yet."""
+
+    patient: bool = True
+    """False once the caller no longer waits for silent owners."""
+
+    def add_question(self, name: str) -> None:
+        self.open.add(name)
+
+    def add_answer(self, name: str, record: Record, awaiting: Iterable[str] = ()) -> None:
+        self.open.discard(name)
+        self.records[name] = record
+        self.awaiting[name] = frozenset(awaiting) if awaiting else NOBODY
+
+    def add_fault(self, name: str, why: str) -> None:
+        self.open.discard(name)
+        self.faults[name] = why
+
+    def counted(self) -> tuple[str, ...]:
+        """Return the nodes whose answers count towards R, in order of arrival."""
+        if not (self.aside or any(self.awaiting.values())):
+            return tuple(self.records)
+        return tuple(
+            n
+            for n in self.records
+            if n not in self.aside and all(a in self.records for a in self.awaiting[n])
+        )
+
+    @property
+    def verdict(self) -> Verdict:
+        counted = self.counted()
+        if len(counted) >= self.needed:
+            if not self.fallbacks:
+                return "won"
+            # Enough owners have answered. Otherwise wait while more of them may still answer.
+            if sum(name not in self.fallbacks for name in counted) >= self.needed:
+                return "won"
+            if not self.unasked and not (self.patient and self.open - self.gone):
+                return "won"
+        return "pending" if self._possible() >= self.needed else "lost"
+
+    def _possible(self) -> int:
+        """Return how many answers may count in the end, or any number from `needed` on if that is
+        enough.
+        """
+        unknown = len(self.open - self.aside) + self.spare
+        if unknown >= self.needed:
+            return unknown
+        for name, awaited in self.awaiting.items():
+            if name not in self.aside:
+                # This answer can still count if each member on which it depends may still answer.
+                lacking = [a for a in awaited if a not in self.records and a not in self.open]
+                unknown += all(self.spare and a not in self.faults for a in lacking)
+        return unknown
+
+    def merged(self, latest: bool) -> Record:
+        """Return the merge of all answers. `latest` keeps only the newest version."""
+        merged = EMPTY
+        for record in self.records.values():
+            merged = record if merged is EMPTY else merged.merge(record, latest=latest)
+        return merged.newest() if latest and len(merged.versions) > 1 else merged
+
+    def fault_summary(self) -> str:
+        """Return all failures and missing answers as one clause for an error text."""
+        faults = dict(self.faults)
+        for name in self.records:
+            absent = sorted(self.awaiting[name] - set(self.records))
+            if absent:
+                faults[name] = f"may miss writes held by {', '.join(absent)}"
+        return fault_clause(faults, self.open)
+
+
+def fault_clause(faults: Mapping[str, str], silent: Iterable[str] = ()) -> str:
+    """Return what went wrong at each node, as one clause for an error text."""
+    # Some faults are sentences, and some begin with the node's name already.
+    said = [
+        f"{spoken_member(name)}: {why.removeprefix(f'{name}: ').removesuffix('.')}"
+        for name, why in sorted(faults.items())
+    ]
+    said += [f"{spoken_member(name)}: no answer" for name in sorted(silent)]
+    return "; ".join(said)

@@ -1,0 +1,398 @@
+"""Deletes records that this node no longer owns, after their owners have them.
+
+Such records are left when the ring has changed, when a bucket wants fewer copies, and when a single
+write asked for more copies than its bucket keeps. The node lists the keys of such a partition and
+compares their fingerprints with those of every owner. If an owner lacks a record or has an older
+version, the node sends it the record and compares again. It deletes a record only if every owner
+has it and has verified its chunks, and if it did not change since it was compared. Owners that are
+down are waited for.
+
+Nothing is deleted while the ring changes, because this node may soon own the records again. A
+change that begins ends the work in progress. A step counts as a request in progress until its
+deletions are on disk. So they are complete before this node reports that it uses the new layout,
+and before it compares what it has to copy for that layout.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.errors import (
+    Corrupt,
+    DynamoError,
+    NotReady,
+    PeerBroke,
+    PeerFault,
+    PeerRefused,
+    StorageFault,
+)
+from dynamo.kernel.background.outcomes import all_outcomes, all_results
+from dynamo.kernel.merkle import LEAVES_MAX
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.peers.transfer import deliver_record
+from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.records import key_index, purge
+from dynamo.kernel.storage.records.key_index import IndexEntry
+from dynamo.kernel.storage.records.purge import Shown
+from dynamo.kernel.wire import peer_messages
+from dynamo.log import make_logger
+
+LEAVES_AT_ONCE = 16
+"""Leaves whose keys are listed at once, at first. The number is adjusted to the keys found."""
+
+KEYS_AT_ONCE = 64
+"""Keys that are compared at once and deleted in one commit. Writes of clients wait for it."""
+
+KEYS_PER_S = 500
+BYTES_PER_S = 32 * 1024 * 1024
+"""The highest rate, in keys deleted and in bytes sent to owners.
+
+It is low because each deletion makes the disk write a page, and nobody waits for the free space."""
+
+VERIFIED_PER_S = 128
+"""The highest rate of chunks that each owner has to verify. A step takes no further key when it has
+so many."""
+
+RETRY_S = 5.0
+"""Seconds until records that could not be deleted are tried again."""
+
+log = make_logger()
+
+Key = tuple[bytes, bytes]
+
+
+class CleanupStopped(NotReady):
+    """The ring has changed, so this node may have to keep these records."""
+
+
+@attrs.define(eq=False)
+class UnownedPartition:
+    """A partition that this node does not own but has records of, and how far its cleanup is."""
+
+    copies: int
+    """Only keys of buckets with this number of copies are meant."""
+
+    partition: int
+    leaves: list[int]
+    """The leaves of its tree that still have to be cleaned up."""
+
+    after: bytes = b""
+    """The index key up to which the first of these leaves are done."""
+
+
+@attrs.define(eq=False)
+class Cleanup:
+    """The background task that deletes records of partitions that this node does not own."""
+
+    context: RepairContext
+    actor: Callable[[], str]
+    clock: IReactorTime
+    dropped: int = 0
+    """Records deleted by this process."""
+
+    waits_for: str = ""
+    """The reason why records cannot be deleted at the moment, or ""."""
+
+    _layout: Layout | None = None
+    """The layout that the work below was planned for."""
+
+    _owned: set[tuple[int, int]] = attrs.field(factory=set)
+    """Trees of partitions that this node owns in that layout, as copies and partition."""
+
+    _work: deque[UnownedPartition] = attrs.field(factory=deque)
+    _commits: int = -1
+    """The number of commits at the last search for work. Without new ones there is no new work."""
+
+    _not_before: float = 0.0
+    _sent: int = 0
+    """Bytes that this step has sent to owners."""
+
+    _verified: int = 0
+    """Chunks that this step has made the owners verify."""
+
+    _left: int = 0
+    """Records that this search found but could not delete."""
+
+    _leaves: int = LEAVES_AT_ONCE
+
+    async def step(self) -> bool:
+        """Clean up a few keys. Return True if there is more to do now."""
+        keeper, began = self.context.keeper, self.clock.seconds()
+        if not self._may_delete() or began < self._not_before:
+            return False
+        if not keeper.merkle_index.check_copies(sorted(keeper.buckets.by_id)):
+            return False
+        if not self._work and not self._find():
+            return False
+        work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
+        since = self.context.grace.enter()
+        try:
+            more = await self._stretch(work)
+        except (PeerFault, NotReady, CleanupStopped) as error:
+            self._hold(str(error))
+            return False
+        finally:
+            self.context.grace.leave(since)
+        if not more:
+            self._work.popleft()
+        if not self._work and self._left:
+            self._hold(f"{self._left} records could not be copied to all of their owners.")
+        owed = max((self.dropped - before) / KEYS_PER_S, self._sent / BYTES_PER_S)
+        owed = max(owed, self._verified / VERIFIED_PER_S)
+        owed -= self.clock.seconds() - began
+        if owed > 0:
+            await deferLater(self.clock, owed)  # type: ignore[arg-type]
+        return True
+
+    def member_appeared(self) -> None:
+        """Try again at the next step, because a member has come up."""
+        self._not_before = 0.0
+
+    def progress(self) -> tuple[int, int | None]:
+        """Return how many records were deleted, and how many are left (0, or None if unknown)."""
+        return self.dropped, None if self._work or self.waits_for else 0
+
+    # Finding work.
+
+    def _may_delete(self) -> bool:
+        """Return True if records may be deleted now. Forget the work planned for another layout."""
+        view, layout = self.context.view, self.context.view.layout
+        if layout != self._layout:
+            self._layout, self._commits, self._not_before = layout, -1, 0.0
+            self._work.clear()
+            self._owned.clear()
+            self._note("")
+        steady = layout.stage == "steady" and layout.in_ring(view.name)
+        return steady and self.context.keeper.merkle_index.is_complete
+
+    def _find(self) -> bool:
+        """Look for partitions to clean up, if anything was written since the last search."""
+        keeper, view = self.context.keeper, self.context.view
+        commits = keeper.records.committer.commits
+        if commits == self._commits and not self.waits_for:
+            return False
+        self._commits = commits
+        for copies, partition in sorted(keeper.merkle_index.trees() - self._owned):
+            if view.name in view.ring.owners(partition, copies):
+                self._owned.add((copies, partition))
+            else:
+                leaves = keeper.merkle_index.leaves(copies, partition)
+                filled = [leaf for leaf, total in enumerate(leaves) if total]
+                if filled:
+                    self._work.append(UnownedPartition(copies, partition, filled))
+        self._left = 0
+        if not self._work:
+            self._note("")
+        return bool(self._work)
+
+    # Comparing and deleting.
+
+    async def _stretch(self, work: UnownedPartition) -> bool:
+        """Clean up the next keys of a partition. Return True if it has more."""
+        keeper = self.context.keeper
+        leaves = work.leaves[: self._leaves]
+        mine, horizon = keeper.listing(work.copies, work.partition, leaves, work.after)
+        owners = self.context.view.ring.owners(work.partition, work.copies)
+        if mine:
+            self._require(owners)
+            self._learn(len(mine), len(leaves))
+            chunks = await self._first_chunks(list(mine.values())[:KEYS_AT_ONCE])
+            if len(mine) > len(chunks):
+                mine = dict(list(mine.items())[: len(chunks)])
+                horizon = next(reversed(mine))
+            told, end = await self._ask(work, owners, leaves)
+            # An owner may have listed fewer keys than this node. Go only as far as all lists do.
+            if end and (not horizon or end < horizon):
+                horizon = end
+                mine = {place: entry for place, entry in mine.items() if place <= end}
+            shown = await self._show(mine, owners, told)
+            shown = [each for each in shown if await self._confirm(each[:2], chunks, owners)]
+            dropped = await self._drop(shown)
+            self._left += len(mine) - dropped
+        work.after = horizon
+        if not horizon:
+            del work.leaves[: len(leaves)]
+        return bool(work.leaves)
+
+    async def _first_chunks(self, entries: Sequence[IndexEntry]) -> dict[Key, list[bytes] | None]:
+        """Return the chunks of as many keys as one step takes. None stands for a corrupt record."""
+        records, places = self.context.keeper.records, [(e.bucket_id, e.key) for e in entries]
+        await records.load(places, bytes_max=BYTES_PER_S)
+        found: dict[Key, list[bytes] | None] = {}
+        count = 0
+        for place in places:
+            try:
+                found[place] = sorted(records.read_owned_and_held(*place)[0].chunk_digests())
+            except Corrupt:
+                found[place] = None
+            count += len(found[place] or ())
+            if count >= VERIFIED_PER_S:
+                break
+        return found
+
+    async def _confirm(
+        self, place: Key, chunks: dict[Key, list[bytes] | None], owners: Sequence[str]
+    ) -> bool:
+        """Return True if all owners have verified the chunks of a key, or have got them anew."""
+        view, digests = self.context.view, chunks[place]
+        if digests is None:
+            return False
+        for at in range(0, len(digests), VERIFIED_AT_ONCE):
+            if view.layout != self._layout:
+                raise CleanupStopped("The ring is changing.")
+            some = digests[at : at + VERIFIED_AT_ONCE]
+            self._verified += len(some)
+            asked = (confirm_chunks(view, view.replica(name), place, some) for name in owners)
+            try:
+                await all_results([Deferred.fromCoroutine(each) for each in asked])
+            except (StorageFault, PeerRefused) as error:
+                log.debug("A record stays, because its chunks are in doubt: {why}", why=error)
+                return False
+        return True
+
+    def _learn(self, keys: int, leaves: int) -> None:
+        """Adjust the number of leaves to list next time, by the number of keys in the last ones."""
+        if keys > KEYS_AT_ONCE:
+            self._leaves = max(1, self._leaves // 2)
+        elif 2 * keys <= KEYS_AT_ONCE and leaves == self._leaves:
+            self._leaves = min(LEAVES_MAX, 2 * self._leaves)
+
+    def _require(self, owners: Sequence[str]) -> None:
+        """Raise `NotReady` unless every owner is up."""
+        away = [owner for owner in owners if not self.context.view.is_healthy(owner)]
+        if away:
+            raise NotReady(f"{', '.join(away)} must be up, to take over records stored here.")
+
+    async def _ask(
+        self, work: UnownedPartition, owners: Sequence[str], leaves: Sequence[int]
+    ) -> tuple[list[dict[bytes, int]], bytes]:
+        """Return the fingerprints that each owner has for the keys of these leaves, by index key.
+
+        Also return the index key up to which all these lists are complete, or b"" for the end.
+        """
+        op = peer_messages.TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
+        told, ends = [], []
+        for owner, reply in zip(owners, await self._call(owners, op), strict=True):
+            if not isinstance(reply, peer_messages.TreeKeysReply):
+                raise PeerBroke(owner, "did not answer with keys")
+            if reply.last:
+                if reply.last <= work.after:
+                    raise PeerBroke(owner, "sent the same keys twice")
+                ends.append(reply.last)
+            told.append({key_index.index_row(inc, key): mark for inc, key, mark in reply.keys})
+        return told, min(ends, default=b"")
+
+    async def _call(self, owners: Sequence[str], op: peer_messages.PeerRequest) -> list[Any]:
+        """Send the same request to all owners. Return the replies, or raise the first error."""
+        return await all_results([self.context.view.replica(owner).call(op) for owner in owners])
+
+    async def _show(
+        self, mine: dict[bytes, IndexEntry], owners: Sequence[str], told: Sequence[dict[bytes, int]]
+    ) -> list[Shown]:
+        """Return the keys that every owner has in this node's version or a later one.
+
+        `told` has the fingerprints of each owner. An owner that lacks a record gets it first.
+        """
+        shown: list[Shown] = []
+        calls = []
+        for place, entry in mine.items():
+            mark = entry.fingerprint
+            assert mark is not None
+            behind = [o for o, held in zip(owners, told, strict=True) if held.get(place) != mark]
+            if behind:
+                calls.append(self.context.slots.run(self._showing, entry, behind))
+            else:
+                shown.append((entry.bucket_id, entry.key, mark))
+        outcomes = await all_outcomes(calls)
+        for ok, result in outcomes:
+            if ok:
+                shown += [] if result is None else [result]
+            elif not result.check(DynamoError):
+                log.failure("A record could not be copied to its owners", failure=result)
+            else:
+                log.debug(
+                    "A record without a place in the ring stays for now: {why}", why=result.value
+                )
+        return shown
+
+    def _showing(self, entry: IndexEntry, behind: Sequence[str]) -> Deferred[Shown | None]:
+        return Deferred.fromCoroutine(self._hand_over(entry, behind))
+
+    async def _hand_over(self, entry: IndexEntry, behind: Sequence[str]) -> Shown | None:
+        """Send a record to owners that lack it. Return None if one of them still lacks it."""
+        keeper, view = self.context.keeper, self.context.view
+        bucket_id, key = entry.bucket_id, entry.key
+        bucket = keeper.buckets.by_id.get(bucket_id)
+        if bucket is None:
+            return None
+        latest = bucket.properties.conflicts == "latest"
+        try:
+            record = keeper.records.read_owned_and_held(bucket_id, key, whole=False)[0]
+        except Corrupt:
+            return None
+        for owner in behind:
+            if await self._holds(owner, bucket_id, key, record, latest):
+                continue
+            if view.layout != self._layout:
+                raise CleanupStopped("The ring is changing.")
+            await keeper.records.load([(bucket_id, key)])
+            try:
+                record = keeper.records.read_owned_and_held(bucket_id, key)[0]
+            except Corrupt:
+                return None
+            merge = peer_messages.Merge(bucket_id, key, record, latest)
+            await deliver_record(view, view.replica(owner), merge)
+            self._sent += sum(version.size for version in record.versions)
+            if not await self._holds(owner, bucket_id, key, record, latest):
+                return None
+        # The other owners were compared with the record as it was listed. If it has changed since,
+        # it must not be deleted yet.
+        assert entry.fingerprint is not None
+        return bucket_id, key, entry.fingerprint
+
+    async def _holds(
+        self, owner: str, bucket_id: bytes, key: bytes, record: Record, latest: bool
+    ) -> bool:
+        """Return True if the owner's record contains everything that this one does."""
+        reply = await self.context.view.replica(owner).call(peer_messages.Inspect(bucket_id, key))
+        if not isinstance(reply, peer_messages.InspectReply):
+            raise PeerBroke(owner, "did not answer with a record")
+        theirs = reply.owned
+        return theirs.has_history() and theirs.merge(
+            record.strip(), latest=latest
+        ).has_same_versions(theirs)
+
+    async def _drop(self, shown: list[Shown]) -> int:
+        """Delete the records that all owners have. Return how many had not changed meanwhile."""
+        if not shown:
+            return 0
+        if self.context.view.layout != self._layout:
+            raise CleanupStopped("The ring is changing.")
+        dropped = await purge.purge_unowned(self.context.keeper.records, self.actor(), shown)
+        self.dropped += dropped
+        return dropped
+
+    # What operators are told.
+
+    def _hold(self, why: str) -> None:
+        """Wait a few seconds before the next try, and say why."""
+        self._not_before = self.clock.seconds() + RETRY_S
+        self._note(why)
+
+    def _note(self, why: str) -> None:
+        if why != self.waits_for:
+            self.waits_for = why
+            if why:
+                # After a start this changes with each member that comes up.
+                log.debug(
+                    "Records that this node no longer owns stay on its disk for now: {why}", why=why
+                )

@@ -1,0 +1,180 @@
+"""Recovers the data of a lost disk from the other owners of each partition.
+
+For each partition that it owns, the node copies from every other owner until nothing is missing
+(`dynamo.kernel.ring.recovery`, `dynamo.kernel.rebalance.partition_pull`). After a restart of
+either node it compares again. A node that was down while the ring changed does the same, because it
+may own partitions now that it never had.
+
+An owner that is down may have the only other copy of a write. So recovery waits until that owner is
+up again or out of the ring. A change of the ring, however, does not wait for data that only the
+removed member had (`dynamo.kernel.peers.read_dependencies`). Otherwise each would wait for the
+other.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+import attrs
+
+from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.peers.read_dependencies import is_given_up, is_there
+from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
+from dynamo.kernel.ring.recovery import Pair
+from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.log import make_logger
+
+BEGINNING = (
+    "This node recovers data that it lost or missed. It compares {left} partitions with others"
+)
+
+PATIENCE_S = 5.0
+"""Seconds for which something has to be missing before the log says so."""
+
+REMOVED = "{names}, which is down and being removed (this ends when it is out of the ring)"
+AWAY = (
+    "{names}, which is down and may have the only copy (start it again or, if it is gone for good, "
+    "remove it with `dynamo ring remove NAME`)"
+)
+HERE = "{names}, which is asked again soon"
+LOST = (
+    "{names}, but no member has all chunks of some files (the log names them: store them again, "
+    "or delete them)"
+)
+"""Words of the log for members that still have missing data, by the reason."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class DiskRecovery:
+    """The background task that recovers the data of this node's lost disk."""
+
+    puller: PartitionPuller
+    node_state: NodeState
+    """Says whether this node has lost data (`has_all_data` is False then)."""
+
+    _expected: object = None
+    """The ring and the numbers of copies that the list of pairs was made for."""
+
+    _noted_at: float = 0.0
+    """Time when the log is to say what is missing."""
+
+    _has_the_rest: bool = False
+    """Only members that are being removed may still have missing data."""
+
+    def __attrs_post_init__(self) -> None:
+        self.node_state.on_refill = self.restart
+
+    async def step(self) -> bool:
+        """Copy a bounded piece. Return True if there is more to do now."""
+        puller = self.puller
+        if self.node_state.has_all_data or not puller.context.keeper.merkle_index.is_complete:
+            return False
+        if not self.node_state.actor or not self._look():
+            return False
+        if puller.state.is_done:
+            await self._end()
+            return False
+        more = await puller.step()
+        self._tell()
+        self._note("" if more else self._why())
+        return more
+
+    def restart(self) -> None:
+        """Forget what was compared, because another recovery begins or will begin."""
+        self.puller.begin_anew()
+        self._expected = None
+
+    def member_appeared(self, peer: str) -> None:
+        """Ask a member at the next step, because it has come up."""
+        self.puller.appeared(peer)
+
+    def is_restoring(self) -> bool:
+        """Return True while this node lacks data that was on its disk."""
+        return not self.node_state.has_all_data
+
+    def partitions(self) -> tuple[int, int]:
+        """Return how many partitions are complete again, and how many are left."""
+        state = self.puller.state
+        return (state.complete_partitions, state.partitions_left) if self.is_restoring() else (0, 0)
+
+    def _look(self) -> bool:
+        """List the pairs to copy, if the ring or buckets have changed.
+
+        Return False if the keys have to be counted again first.
+        """
+        puller, ring = self.puller, self.puller.context.view.ring
+        if not puller.check_counts():
+            self._expected = None
+            return False
+        copy_counts = puller.context.copy_counts()
+        if self._expected != (ring.version, copy_counts):
+            self._expected = (ring.version, copy_counts)
+            puller.state.expect(self._pairs(copy_counts))
+            puller.state.sample(puller.clock.seconds())
+            self._tell()
+        return True
+
+    def _pairs(self, copy_counts: tuple[int, ...]) -> list[Pair]:
+        """Return one pair for each partition of this node and each of its other owners."""
+        ring, me = self.puller.context.view.ring, self.puller.context.view.name
+        return [
+            (partition, peer, copies)
+            for partition in range(ring.partitions)
+            for copies in copy_counts
+            if me in (owners := ring.owners(partition, copies))
+            for peer in owners
+            if peer != me
+        ]
+
+    # What the log and operators are told.
+
+    def _tell(self) -> None:
+        self.puller.log_progress(BEGINNING, "complete")
+
+    def why_waiting(self) -> str:
+        """Return one sentence that says why data is still missing, or "" if no more can be had."""
+        return "" if self._has_the_rest else self.puller.state.waits_for
+
+    def _why(self) -> str:
+        """Return one sentence that names the members with missing data, and says what to do."""
+        state, view = self.puller.state, self.puller.context.view
+        found: dict[str, set[str]] = {AWAY: set(), REMOVED: set(), LOST: set(), HERE: set()}
+        for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
+            if is_given_up(view, pair[1]):
+                found[REMOVED].add(pair[1])
+            elif not is_there(view, pair[1]):
+                found[AWAY].add(pair[1])
+            else:
+                found[LOST if state.is_exhausted(pair) else HERE].add(pair[1])
+        self._has_the_rest = not (found[AWAY] or found[HERE] or found[LOST])
+        if not self.puller.has_room:
+            return NO_ROOM
+        told = [why.format(names=", ".join(hosts_of(sorted(n)))) for why, n in found.items() if n]
+        return f"This node still has to recover data from {'; and from '.join(told)}."
+
+    def _note(self, why: str) -> None:
+        """Remember what is missing, and log it if that lasts for more than a few seconds."""
+        state, now = self.puller.state, self.puller.clock.seconds()
+        if why != state.waits_for:
+            state.waits_for, self._noted_at = why, now + PATIENCE_S
+        if why and now >= self._noted_at:
+            self._noted_at = float("inf")
+            log.info("{why}", why=why)
+
+    async def _end(self) -> None:
+        """Note on disk that nothing is missing any more."""
+        state = self.puller.state
+        progress = state.progress(self.puller.clock.seconds())
+        self._note("")
+        await self.node_state.end_refill()
+        self.restart()
+        self.puller.restart_log()
+        log.info(
+            "This node has recovered all its data: {done} partitions. It copied {keys} keys and "
+            "{size} bytes for that.",
+            done=progress.partitions_done,
+            keys=state.keys,
+            size=progress.bytes,
+        )

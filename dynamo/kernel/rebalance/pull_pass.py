@@ -1,0 +1,172 @@
+"""Copies one partition from one member, in one pass.
+
+`dynamo.kernel.rebalance.partition_pull` describes the whole process. This module does the part
+after the comparison: it lists the keys that differ, and copies their records and chunks.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList
+
+from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.peers.chunk_verification import read_each
+from dynamo.kernel.repair.partition_sync import PartitionSync
+from dynamo.kernel.ring.layout.data_requirements import Moving
+from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records.record_jobs import Merging
+from dynamo.kernel.storage.records.record_rows import RECORDS
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.log import make_logger
+
+KEYS_AT_ONCE = 32
+"""Keys in one request. Their records are also written in one job."""
+
+log = make_logger()
+
+
+class Puller(Protocol):
+    """The worker that runs the passes, and keeps the limits and counts that they share."""
+
+    state: RecoveryProgress
+
+    def limit_share(self, peer: str, share: float) -> None:
+        """Note which share of its time a member allows for background work, from 0 to 1."""
+
+    async def fetch(self, digest: bytes, peer: str) -> int:
+        """Copy a chunk to this disk, from `peer` or any other member. Return its size in bytes."""
+
+
+@attrs.define(eq=False)
+class PartitionPull(PartitionSync):
+    """A partition that is being copied from `peer`."""
+
+    puller: Puller = attrs.field(kw_only=True)
+    leaves_at_once: int = 256
+    began: float | None = None
+    """Time when the first step began, in seconds of the clock that `now` is read from."""
+
+    size: int = 0
+    """Bytes copied."""
+
+    done: int = 0
+    """Keys copied."""
+
+    listed: int = 0
+    """Keys known to differ, including those that are copied already."""
+
+    damaged: int = 0
+    """Records that could not be copied because they are corrupt on the peer."""
+
+    async def step(self, now: float) -> bool:
+        """Copy one batch of keys. Return True if the pass is complete."""
+        if self.began is None:
+            self.began = now
+        if self._leaves is None:
+            self._leaves = self._nearly_all() or await self._descend()
+        if not self._keys and self._leaves:
+            self._keys.extend(await self._list())
+            self.listed = self.done + len(self._keys)
+        if self._keys:
+            keys = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
+            taken = await self._take(keys)
+            self._keys.extendleft(reversed(keys[taken:]))
+        return not self._keys and not self._leaves
+
+    def _nearly_all(self) -> list[int]:
+        """Return all leaves if most of them are empty on this node, and otherwise none.
+
+        An almost empty node lacks nearly every key, so it need not find out which leaves differ.
+        """
+        leaves = self.context.keeper.merkle_index.leaves(self.copies, self.partition)
+        filled = sum(1 for total in leaves if total)
+        return list(range(len(leaves))) if 2 * filled < len(leaves) else []
+
+    def moving(self, now: float) -> Moving:
+        """Return what operators see of this transfer. `now` is in seconds, as in `step`."""
+        seconds = max(now - (self.began or 0.0), 0.001)
+        left = None
+        # The number of keys is unknown until all leaves are listed.
+        if self.done and not self._leaves:
+            left = round(seconds * (self.listed - self.done) / self.done, 1)
+        rate = round(self.size / seconds, 1)
+        me = self.context.view.name
+        return Moving(self.peer, me, self.partition, self.size, rate, left)
+
+    async def _take(self, keys: list[tuple[bytes, bytes]]) -> int:
+        """Merge the peer's records of the first keys. Return how many keys it answered for."""
+        reply = await self._replica.call(peer_messages.Pull(tuple(keys)))
+        if not isinstance(reply, peer_messages.PullReply) or not 0 < len(reply.records) <= len(
+            keys
+        ):
+            raise PeerBroke(self.peer, "did not answer with records")
+        self.puller.limit_share(self.peer, reply.share)
+        found: list[Merging] = []
+        for (bucket_id, key), data in zip(keys, reply.records, strict=False):
+            bucket = self.context.keeper.buckets.by_id.get(bucket_id)
+            if bucket is None or not data:
+                continue
+            try:
+                record = RECORD_ROWS[RECORDS].decode(row_keys.row(bucket_id, key), data)
+            except Corrupt as error:
+                # The peer may still repair it, so the pair is not complete without this record.
+                self.failed += 1
+                self.damaged += 1
+                name = repr(key[:80])
+                log.error(
+                    "The copy of {key} on {peer} is corrupt: {why}",
+                    peer=self.peer,
+                    key=name,
+                    why=error,
+                )
+                continue
+            found.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
+        await self._merge_all(found)
+        self.puller.state.keys += len(found)
+        self.done += len(reply.records)
+        self._count(sum(len(data) for data in reply.records))
+        return len(reply.records)
+
+    def _count(self, size: int) -> None:
+        self.size += size
+        self.puller.state.bytes += size
+
+    async def _merge_all(self, found: list[Merging]) -> None:
+        """Merge records in one job. Then fetch the chunks that are not intact on this disk."""
+        if not found:
+            return
+        records = self.context.keeper.records
+        outcomes = await records.merge_all(found, is_pulled=True)
+        for outcome in outcomes:
+            if isinstance(outcome, DynamoError) and not isinstance(outcome, MissingChunks):
+                raise outcome
+        for (bucket_id, key, record, latest), outcome in zip(found, outcomes, strict=True):
+            try:
+                if isinstance(outcome, Record):
+                    await self._fetch_chunks(outcome)
+                else:
+                    await self._fetch_chunks(record)
+                    await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
+            except MissingChunks as error:
+                self.failed += 1
+                log.warn("{key} could not be copied: {why}", key=repr(key[:80]), why=error)
+
+    async def _fetch_chunks(self, record: Record) -> None:
+        """Fetch a record's chunks that are missing or corrupt here. The source may drop its own.
+
+        Raises `MissingChunks` if no member has them.
+        """
+        view, digests = self.context.view, sorted(record.chunk_digests())
+        for i in range(0, len(digests), 1000):
+            lacking = await read_each(view.replica(view.name), digests[i : i + 1000])
+            calls = [Deferred.fromCoroutine(self.puller.fetch(each, self.peer)) for each in lacking]
+            outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
+            for ok, result in outcomes:
+                if not ok:
+                    result.raiseException()
+                self._count(result)

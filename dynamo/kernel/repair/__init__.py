@@ -1,0 +1,1 @@
+"""Repair: hinted handoff, anti-entropy, the scrub, and the end of tombstones."""

@@ -1,0 +1,343 @@
+"""Anti-entropy: two owners regularly compare the partitions that they share (Dynamo §4.7).
+
+A round compares all partitions that this node shares with one peer, many tree roots in one request.
+Only one node of a pair asks: the one with the lower name for even partitions, and the other for odd
+ones. The request contains the asker's roots, so both nodes learn the result. Partitions that differ
+are repaired in bounded steps (`dynamo.kernel.repair.partition_sync`) and then compared again.
+
+There is one round for each peer in every `interval`. If nothing was written since the last look, it
+may begin after half of that. When a peer comes up or the ring changes, it begins at once.
+
+A round waits while there are hints between the two nodes, because handoff would send the same
+records. It waits for one more interval at most.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import DynamoError, PeerBroke
+from dynamo.kernel.background.outcomes import all_results
+from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
+from dynamo.kernel.wire import peer_messages
+from dynamo.log import make_logger
+
+BATCH = 256
+"""Partitions in one request."""
+
+DIVERGENCES_MAX = 512
+"""If this many partitions wait for their repair, no more are compared."""
+
+AT_ONCE = 8
+"""Partitions that are repaired in the same step."""
+
+RETRY_S = 5.0
+"""Seconds until a peer that failed is asked again."""
+
+JITTER = 0.2
+"""The part of the interval by which rounds are shortened at random, so that they spread."""
+
+log = make_logger()
+
+Batch = tuple[int, list[int]]
+"""The number of copies, and the partitions to compare for it."""
+
+
+@attrs.define(eq=False)
+class PeerSchedule:
+    """The state of the rounds with one peer. All times are monotonic, in seconds."""
+
+    due: float
+    """Time when the next round should begin."""
+
+    held_until: float = 0.0
+    """Until then nothing is asked of the peer, because it failed."""
+
+    again: bool = False
+    """Some partitions could not be compared, so the next round has to begin early."""
+
+    left: deque[Batch] = attrs.field(factory=deque)
+    """The rest of the present round."""
+
+
+@attrs.define(eq=False)
+class AntiEntropy:
+    """The background task that compares this node's partitions with their other owners."""
+
+    context: RepairContext
+    interval: float
+    """Seconds between two rounds with the same peer."""
+
+    seconds: Callable[[], float]
+    """Return monotonic seconds."""
+
+    rng: Random
+    _rounds: dict[str, PeerSchedule] = attrs.field(factory=dict)
+    _found: deque[PartitionSync] = attrs.field(factory=deque)
+    """The partitions that differ."""
+
+    _ring: tuple[str, object] = ("", None)
+    """The ring and the numbers of copies that `_rounds` and `_shared` were made for."""
+
+    _shared: dict[int, dict[str, list[int]]] = attrs.field(factory=dict)
+    """By number of copies and by peer, the partitions that both own."""
+
+    _written: int = -1
+    """The number of commits at the last look, which tells whether anything was written since."""
+
+    @property
+    def counters(self) -> RepairCounters:
+        """Return what was done since the node started."""
+        return self.context.tally
+
+    @property
+    def partitions_differing(self) -> int:
+        """Return how many partitions are known to differ and are not repaired yet."""
+        return len(self._found)
+
+    async def step(self) -> bool:
+        """Repair some differences, or compare one batch. Return True if there may be more to do."""
+        now = self.seconds()
+        self._look_at_ring(now)
+        if not self.context.keeper.merkle_index.is_complete:
+            return False
+        ready = [d for d in self._found if d.ready_at <= now][:AT_ONCE]
+        if ready:
+            work = [Deferred.fromCoroutine(self._mend(d, now)) for d in ready]
+            await all_results(work)
+            return True
+        peer = self._next(now)
+        if peer is None:
+            return False
+        await self._compare(peer, now)
+        return True
+
+    def member_appeared(self, peer: str) -> None:
+        """Begin a round with a member at the next step, because it has come up."""
+        known = self._rounds.get(peer)
+        if known is not None:
+            known.due, known.held_until = min(known.due, self.seconds()), 0.0
+
+    def compare_soon(self) -> None:
+        """Begin a round with every member at the next steps."""
+        for peer in self._rounds:
+            self.member_appeared(peer)
+
+    # Which peer is next.
+
+    def _look_at_ring(self, now: float) -> None:
+        """Plan the rounds anew if the ring or the buckets' numbers of copies have changed.
+
+        Only peers that share a partition with this node get rounds. In a large ring these are few.
+        """
+        view, copy_counts = self.context.view, self.context.copy_counts()
+        if (view.ring.version, copy_counts) == self._ring:
+            return
+        if view.ring.version != self._ring[0]:
+            self._shared.clear()
+            self._rounds = {}
+        self._ring = (view.ring.version, copy_counts)
+        peers = {peer for copies in copy_counts for peer in self.shared_partitions(copies)}
+        for name in sorted(peers - {*self._rounds}):
+            self._rounds[name] = PeerSchedule(now)
+        self._found = deque(d for d in self._found if d.peer in self._rounds)
+
+    def _next(self, now: float) -> str | None:
+        """Return the peer to compare with now, or None. Begin a round if one is due."""
+        writes = self.context.keeper.records.committer.commits
+        quiet, self._written = writes == self._written, writes
+        if len(self._found) >= DIVERGENCES_MAX:
+            return None
+        for peer, known in self._rounds.items():
+            if known.held_until > now or not self.context.view.is_healthy(peer):
+                continue
+            if known.left:
+                return peer
+            early = self.interval / 2 if quiet else 0.0
+            if now >= known.due - early and not self._awaits_hints(peer, known, now):
+                self._begin(peer, known, now)
+                if known.left:
+                    return peer
+        return None
+
+    def _awaits_hints(self, peer: str, known: PeerSchedule, now: float) -> bool:
+        """Return True if hints may still make the two nodes equal, so that a round can wait."""
+        hinted = self.context.keeper.records.hints.counts.get(peer)
+        if not hinted and peer not in self.context.view.hint_holders():
+            return False
+        return now < known.due + self.interval
+
+    def _begin(self, peer: str, known: PeerSchedule, now: float) -> None:
+        """Plan a round: list the partitions that this node has to ask the peer about."""
+        keeper = self.context.keeper
+        known.again = False
+        known.due = now + self.interval * (1 - JITTER * self.rng.random())
+        if not keeper.merkle_index.check_copies(sorted(keeper.buckets.by_id)):
+            known.due = now
+            return
+        waiting = {(d.copies, d.partition) for d in self._found if d.peer == peer}
+        for copies in self.context.copy_counts():
+            shared = [
+                p
+                for p in self.shared_partitions(copies).get(peer, ())
+                if self._asks(peer, p)
+                and (copies, p) not in waiting
+                and not keeper.lacking((p, peer, copies))
+            ]
+            batches = [shared[i : i + BATCH] for i in range(0, len(shared), BATCH)]
+            known.left.extend((copies, batch) for batch in batches)
+
+    def shared_partitions(self, copies: int) -> dict[str, list[int]]:
+        """Return, for each peer, the partitions that this node owns together with it."""
+        found = self._shared.get(copies)
+        if found is None:
+            found = self._shared[copies] = {}
+            ring, me = self.context.view.ring, self.context.view.name
+            for partition in range(ring.partitions):
+                owners = ring.owners(partition, copies)
+                if me in owners:
+                    for peer in owners:
+                        if peer != me:
+                            found.setdefault(peer, []).append(partition)
+        return found
+
+    def _asks(self, peer: str, partition: int) -> bool:
+        """Return True if this node asks about the partition, and not the peer."""
+        return (partition % 2 == 0) == (self.context.view.name < peer)
+
+    # Comparing and repairing.
+
+    async def _compare(self, peer: str, now: float) -> None:
+        """Compare the next batch of roots with those of a peer."""
+        known = self._rounds[peer]
+        copies, partitions = known.left.popleft()
+        try:
+            equal = await self._roots(peer, copies, partitions)
+        except DynamoError as error:
+            log.debug("Partitions could not be compared with {peer}: {why}", peer=peer, why=error)
+            known.left.appendleft((copies, partitions))
+            known.held_until = now + RETRY_S
+            return
+        for partition, same in equal.items():
+            if same is None:
+                known.again = True
+            elif not same:
+                self._found.append(PartitionSync(self.context, peer, copies, partition))
+        if known.again and not known.left:
+            known.due, known.held_until = now, now + RETRY_S
+
+    async def _roots(
+        self, peer: str, copies: int, partitions: list[int], unrepaired: int = 0
+    ) -> dict[int, bool | None]:
+        """Return for each partition whether it is equal on both nodes.
+
+        None if that is unknown, because one of them has not counted its keys yet. `unrepaired` is
+        described at `TreeRoots`.
+        """
+        view, keeper, merkle_index = (
+            self.context.view,
+            self.context.keeper,
+            self.context.keeper.merkle_index,
+        )
+        basis = keeper.basis()
+        op = peer_messages.TreeRoots(
+            view.name,
+            view.ring.partitions,
+            copies,
+            tuple(partitions),
+            tuple([merkle_index.root(copies, p) for p in partitions]),
+            basis=basis,
+            unrepaired=unrepaired,
+        )
+        reply = await view.replica(peer).call(op)
+        if not isinstance(reply, peer_messages.TreeRootsReply) or len(reply.roots) != len(
+            partitions
+        ):
+            raise PeerBroke(peer, "did not answer with one root for each partition")
+        outcome: dict[int, bool | None] = {}
+        for partition, theirs in zip(partitions, reply.roots, strict=True):
+            # Read the root again: writes may have changed it while the request was on its way.
+            mine = merkle_index.root(copies, partition)
+            if not theirs or not mine:
+                outcome[partition] = None
+                continue
+            outcome[partition] = mine == theirs
+            self.context.tally.compared += 1
+            keeper.note_comparison((partition, peer, copies), mine == theirs, basis)
+        return outcome
+
+    async def _mend(self, found: PartitionSync, now: float) -> None:
+        """Do a piece of a partition's repair. When all is done, compare the partition again."""
+        try:
+            if found.peer not in self._rounds or not self.context.view.is_healthy(found.peer):
+                self._give_up(found, now)
+            elif await found.step(now):
+                self._forget(found)
+                await self._check(found)
+        except DynamoError as error:
+            log.debug(
+                "A partition could not be repaired with {peer}: {why}", peer=found.peer, why=error
+            )
+            self._give_up(found, now)
+        except Exception:
+            self._give_up(found, now)
+            raise
+
+    async def _check(self, found: PartitionSync) -> None:
+        """Compare a repaired partition again, and record the keys that could not be repaired."""
+        lost = 0 if found.may_succeed else found.failed
+        equal = await self._roots(found.peer, found.copies, [found.partition], lost)
+        if equal[found.partition] is False and found.failed:
+            pair = (found.partition, found.peer, found.copies)
+            history = self.context.keeper.exchanges
+            history.record_unrepaired(pair, found.failed, may_succeed=found.may_succeed)
+
+    def _give_up(self, found: PartitionSync, now: float) -> None:
+        """Leave a partition to the next round, which begins soon after the peer is up again."""
+        self._forget(found)
+        known = self._rounds.get(found.peer)
+        if known is not None:
+            known.due, known.held_until = min(known.due, now), now + RETRY_S
+
+    def _forget(self, found: PartitionSync) -> None:
+        if found in self._found:
+            self._found.remove(found)
+
+    # For operators.
+
+    def reports(self) -> list[dict[str, Any]]:
+        """Return a report on each partition that this node owns, for `GET /v1/repair`.
+
+        `last_equal` is when this node last found the partition equal on another owner, in seconds
+        since the epoch. With several owners it is the oldest of these times, and None if one of
+        them is missing. `differing` is the number of keys known to differ.
+        """
+        return list(self.iter_reports())
+
+    def iter_reports(self) -> Iterator[dict[str, Any]]:
+        """Return the same reports one by one, because there may be tens of thousands."""
+        view, exchanges = self.context.view, self.context.keeper.exchanges
+        ring, copy_counts = view.ring, self.context.copy_counts()
+        for partition in range(ring.partitions):
+            owners = ring.owners(partition, ring.copies)
+            if view.name not in owners:
+                continue
+            pairs = [
+                (partition, peer, copies)
+                for copies in copy_counts
+                if view.name in (group := ring.owners(partition, copies))
+                for peer in group
+                if peer != view.name
+            ]
+            yield {
+                "id": partition,
+                "owners": list(owners),
+                "last_equal": exchanges.equal_at(pairs),
+                "differing": exchanges.differing(pairs),
+            }

@@ -1,0 +1,122 @@
+"""Compares all chunk files with the references of the store, after the two were apart.
+
+That is so if the store was rebuilt or restored from a copy, or if chunks have disappeared. Chunks
+that the store names and that are missing are fetched from other nodes. Chunks that it does not name
+may belong to files that it has forgotten, so they are set aside and not deleted. The audit waits
+until the node has recovered its records, because these name most of the chunks again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+
+import attrs
+
+from dynamo.kernel.peers.transfer import other_members
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.storage.records import record_rows, row_keys
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.unused_chunks import set_aside_unused
+from dynamo.kernel.storage.state.node_state import REFILL
+from dynamo.log import make_logger
+
+FETCHED_AT_ONCE = 8
+ROWS_AT_ONCE = 500
+NAMED_MAX = 1000
+"""The number of files that the log names as incomplete."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class ChunkAudit:
+    """The audit of one node's chunks. It runs while they are `is_doubted`."""
+
+    records: RecordStore
+    repair: CorruptionRepair
+    _next: int = 0
+    """The first byte of the chunks that come next."""
+
+    _missing: list[bytes] = attrs.field(factory=list)
+    _unnamed: list[tuple[bytes, bytes]] = attrs.field(factory=list)
+    """The buckets that are still to be searched for incomplete files, each with the next key."""
+
+    _set_aside: int = 0
+    _not_fetched: int = 0
+    _named: int = 0
+
+    @property
+    def is_due(self) -> bool:
+        """True if there is something to audit, and the node has all its records."""
+        if not (self.records.chunks.is_doubted and self.repair.view.joined):
+            return False
+        return self.records.engine.view().get("meta", REFILL) is None
+
+    async def step(self) -> None:
+        """Do a bounded piece of the audit."""
+        if self._missing:
+            some = self._missing[-FETCHED_AT_ONCE:]
+            self._not_fetched += await self.repair.fetch_now(some)
+            del self._missing[-len(some) :]
+        elif self._next < 256:
+            await self._compare(self._next)
+            self._next += 1
+            view = self.repair.view
+            if self._next == 256 and (self._not_fetched or self._missing):
+                is_alone = not other_members(view, view.name)
+                self._unnamed = [(each, b"") for each in self.repair.buckets.by_id if is_alone]
+        elif self._unnamed and self._named < NAMED_MAX:
+            await self._name_files()
+        else:
+            self._end()
+
+    async def _compare(self, first: int) -> None:
+        records, start = self.records, bytes([first])
+        stop = row_keys.after_prefix(start)
+        named = await records.preloader.call(
+            lambda: {digest for digest, _ in records.engine.view().scan("refs", start, stop)}
+        )
+        found = await records.chunks.names(first)
+        unknown = [digest for digest in found if digest not in named]
+        self._set_aside += await set_aside_unused(
+            records.chunks, records.uses, unknown, records.engine, records.run_between_commits
+        )
+        self._missing = sorted(named.difference(found))
+
+    async def _name_files(self) -> None:
+        bucket_id, start = self._unnamed[-1]
+        read = partial(_incomplete, self.records, bucket_id, start)
+        keys, following = await self.records.preloader.call(read)
+        self._unnamed[-1:] = [(bucket_id, following)] if following else []
+        bucket = self.repair.buckets.by_id.get(bucket_id)
+        for key in keys if bucket is not None else ():
+            assert bucket is not None
+            self._named += 1
+            log.error(
+                "The file {name} cannot be read. Chunks of it are missing, and no other node has "
+                "a copy.",
+                name=repr(f"{bucket.name}/{key.decode(errors='replace')}"),
+            )
+
+    def _end(self) -> None:
+        if self._set_aside:
+            log.warn(
+                "The store knows no use for {n} chunks. They are not deleted, but lie in "
+                "chunks/unclaimed. If a store that needs them comes back, it gets them again.",
+                n=self._set_aside,
+            )
+        self.records.chunks.is_doubted = False
+        self._next = self._set_aside = self._not_fetched = self._named = 0
+        self._unnamed = []
+
+
+def _incomplete(records: RecordStore, bucket_id: bytes, start: bytes) -> tuple[list[bytes], bytes]:
+    """Return those of the next keys whose chunks are missing, and where to go on, or b""."""
+    walk = row_keys.walk(records.engine.view(), "records", bucket_id, start)
+    rows, keys = list(islice(walk, ROWS_AT_ONCE + 1)), []
+    for key, data in rows[:ROWS_AT_ONCE]:
+        record = record_rows.decode("records", row_keys.row(bucket_id, key), data).record
+        if records.missing_chunks(record.chunk_digests()):
+            keys.append(key)
+    return keys, rows[-1][0] if len(rows) > ROWS_AT_ONCE else b""

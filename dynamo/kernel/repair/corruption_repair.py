@@ -1,0 +1,318 @@
+"""Repairs corrupt records and chunks of this disk with the data of other nodes.
+
+Reads and the scrub report what is corrupt, and each step repairs some of it. A chunk is named by
+its content, so any node that has it will do.
+
+For a record this node asks the key's other owners. With N copies and W acknowledgements for a
+write, N - W + 1 of them have to answer. At least W - 1 of the others have acknowledged each write,
+so one of those that answer has it. As in a read, the answer of an owner counts only if the members
+that hold hints for this owner have answered too.
+
+Some owners can never answer. Their own copy is corrupt, or they are down and on their way out of
+the ring, or they wait for this node themselves. When all others have answered, that is enough. But
+after a restart, members wait for each other for a moment, until they know who has hints for whom.
+So an owner that waits for this node is only given up after `MUTUAL_S`.
+
+Until the record is repaired, reads of it fail on this node. If no owner has the record, it stays
+corrupt until a client overwrites or deletes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Literal
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import Corrupt, DynamoError, MissingChunks, StorageFault
+from dynamo.kernel.background.outcomes import all_results
+from dynamo.kernel.events import Tell, copies_repaired, tell_nobody
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.peers.read_dependencies import is_given_up
+from dynamo.kernel.peers.transfer import fetch_chunk, other_members, send_missing_chunks
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.counting import ReadTally, majority
+from dynamo.kernel.storage.disk.chunks import Chunks
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire import peer_messages
+from dynamo.log import make_logger
+
+BATCH = 16
+WAITING_MAX = 10_000
+"""Records (and chunks) that wait for repair. The scrub finds the others again in its next pass."""
+
+PATIENCE_S = 2.0
+"""Seconds that one member may take to answer."""
+
+MUTUAL_S = 10.0
+"""Seconds for which an owner must have waited for this node before its answer is given up."""
+
+GIVEN_UP_S = 60.0
+"""Seconds until the owners of a lost record are asked again."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class CorruptionRepair:
+    """The background task that repairs this node's corrupt records and chunks."""
+
+    view: ClusterView
+    recovery: RowRepair
+    chunks: Chunks
+    buckets: BucketTable
+    clock: IReactorTime
+    n: int
+    w: int | Literal["quorum"] = "quorum"
+    """The cluster's defaults for buckets that have no `n` and `w` of their own."""
+
+    corrupt: Callable[[str], object] = lambda kind: None
+    """Called with the kind of each thing found corrupt, for metrics."""
+
+    wake: Callable[[], object] = lambda: None
+    """Make the runner call `step` soon."""
+
+    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    tell: Tell = tell_nobody
+    repaired: int = 0
+    _busy_since: float | None = None
+    """Time since which anything has been waiting for its repair, None if nothing is."""
+
+    _repaired_before: int = 0
+    """The value of `repaired` at that time."""
+
+    _bad_records: dict[tuple[bytes, bytes], None] = attrs.field(factory=dict)
+    _given_up: dict[tuple[bytes, bytes], float] = attrs.field(factory=dict)
+    """The records that no owner has, and when the owners may be asked again."""
+
+    _mutual_since: dict[tuple[bytes, bytes], float] = attrs.field(factory=dict)
+    """The records whose owners wait for this node, and since when."""
+
+    _bad_chunks: dict[bytes, None] = attrs.field(factory=dict)
+
+    def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
+        """Remember a record that could not be read, so that the next steps repair it."""
+        item = (bucket_id, key)
+        if self._given_up.get(item, 0.0) > self.clock.seconds():
+            return
+        self._given_up.pop(item, None)
+        if item not in self._bad_records and len(self._bad_records) < WAITING_MAX:
+            self._bad_records[item] = None
+            self._begin()
+
+    def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
+        """Remember a chunk that is corrupt or missing, so that the next steps fetch it."""
+        if isinstance(error, Corrupt):
+            log.error("A chunk is corrupt and is fetched from another node: {why}", why=error)
+            self.corrupt("chunk")
+        elif not accounting.references(self.recovery.records.engine.view(), digest):
+            return  # No record of this node needs it.
+        if digest not in self._bad_chunks and len(self._bad_chunks) < WAITING_MAX:
+            self._bad_chunks[digest] = None
+            self._begin()
+
+    async def fetch_now(self, digests: Sequence[bytes]) -> int:
+        """Fetch missing chunks. Return how many of them cannot be had now, and have to wait."""
+        fetched = await _all([self._mend_chunk(digest) for digest in digests])
+        for digest, is_done in zip(digests, fetched, strict=True):
+            if not is_done:
+                self.chunk_corrupt(digest, MissingChunks((digest,)))
+        return fetched.count(False)
+
+    def _begin(self) -> None:
+        if self._busy_since is None:
+            self._busy_since, self._repaired_before = self.clock.seconds(), self.repaired
+        self.wake()
+
+    def _end(self) -> None:
+        """Tell people what was repaired, if nothing more waits for its repair."""
+        if self._busy_since is None or self._bad_records or self._bad_chunks:
+            return
+        count, since = self.repaired - self._repaired_before, self._busy_since
+        self._busy_since = None
+        if count:
+            self.tell(copies_repaired(self.view.name, count, self.clock.seconds() - since))
+
+    def progress(self) -> tuple[int, int]:
+        """Return how many records and chunks were repaired, and how many wait for it."""
+        return self.repaired, len(self._bad_records) + len(self._bad_chunks)
+
+    @property
+    def unrecoverable_count(self) -> int:
+        """Return the number of records that were lately found to be corrupt on all their owners."""
+        return sum(until > self.clock.seconds() for until in self._given_up.values())
+
+    async def step(self) -> bool:
+        """Try to repair some records and chunks. Return True if any of them is done."""
+        keys, digests = list(self._bad_records)[:BATCH], list(self._bad_chunks)[:BATCH]
+        healed = await _all([self._mend_record(*key) for key in keys])
+        settled = _settle(self._bad_records, keys, healed)
+        fetched = await _all([self._mend_chunk(digest) for digest in digests])
+        settled = _settle(self._bad_chunks, digests, fetched) or settled
+        self._end()
+        return settled
+
+    async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
+        """Try to repair a record. Return True if there is nothing left to do for it."""
+        since = self.grace.enter()
+        try:
+            is_done = await self._mend_held(bucket_id, key)
+        finally:
+            self.grace.leave(since)
+        if is_done:
+            self._mutual_since.pop((bucket_id, key), None)
+        return is_done
+
+    def _targets_of(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
+        records = self.recovery.records
+        return records.hints.targets_of(records.engine.view(), bucket_id, key)
+
+    async def _mend_held(self, bucket_id: bytes, key: bytes) -> bool:
+        """Ask the other owners of a key, and store what they know once enough have answered."""
+        bucket = self.buckets.by_id.get(bucket_id)
+        if bucket is None or not await self.recovery.set_aside(bucket_id, key):
+            return True
+        ranking = self.view.ring.ranking(self.view.ring.partition(bucket_id, key))
+        owners = ranking[: bucket.properties.n or self.n]
+        asked = [name for name in owners if name != self.view.name]
+        if len(asked) == len(owners):
+            # This node is a fallback. The owners that it has hints for have missed its writes.
+            missed = self._targets_of(bucket_id, key)
+            asked = [name for name in asked if name not in missed] or asked
+        w = bucket.properties.w or self.w
+        needed = majority(len(owners)) if w == "quorum" else min(w, len(owners))
+        # This node and `needed - 1` of the others have acknowledged a write, so one of these has to
+        # answer.
+        tally = ReadTally(min(len(asked), len(asked) - needed + 2))
+        lost = await self._ask(tally, asked, bucket_id, key)
+        silent = [name for name in asked if name in tally.faults and name not in lost]
+        lost += [name for name in silent if is_given_up(self.view, name)]
+        mutual = [name for name in asked if self.view.name in tally.awaiting.get(name, ())]
+        if self._has_lasted((bucket_id, key), bool(mutual)):
+            lost += mutual
+        if len(lost) == len(asked):
+            await self._give_up(bucket_id, key)
+            return True
+        heard = len(tally.counted())
+        if heard < tally.needed and not (heard and heard + len(lost) == len(asked)):
+            log.debug(
+                "The record of {key} is still corrupt: {why}",
+                key=repr(key),
+                why=tally.fault_summary(),
+            )
+            return False
+        latest = bucket.properties.conflicts == "latest"
+        try:
+            await self._store(bucket_id, key, tally, latest)
+        except DynamoError as error:
+            log.debug("The record of {key} is still corrupt: {why}", key=repr(key), why=error)
+            return False
+        self.repaired += 1
+        log.info("The record of {key} is repaired", key=repr(key))
+        return True
+
+    def _has_lasted(self, item: tuple[bytes, bytes], is_mutual: bool) -> bool:
+        """Return True if owners of a record have waited for this node for at least `MUTUAL_S`.
+
+        `is_mutual` says if they do so now.
+        """
+        if not is_mutual:
+            self._mutual_since.pop(item, None)
+            return False
+        now = self.clock.seconds()
+        return now - self._mutual_since.setdefault(item, now) >= MUTUAL_S
+
+    async def _give_up(self, bucket_id: bytes, key: bytes) -> None:
+        """Let clients overwrite the record, and do not ask its owners again for a while."""
+        await self.recovery.leave_to_clients(bucket_id, key)
+        if len(self._given_up) >= WAITING_MAX:
+            self._given_up.pop(next(iter(self._given_up)))
+        self._given_up[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
+
+    async def _ask(
+        self, tally: ReadTally, names: Sequence[str], bucket_id: bytes, key: bytes
+    ) -> list[str]:
+        """Read the record from these members, and from those that hold hints for any of them.
+
+        Return the members whose own copy is corrupt.
+        """
+        lost, me, hints = [], self.view.name, self.recovery.records.hints.counts
+        read = peer_messages.Read(bucket_id, key, True)
+        for _ in range(2):
+            replies = await _all([self._read(name, read) for name in names])
+            for name, reply in zip(names, replies, strict=True):
+                if isinstance(reply, peer_messages.ReadReply):
+                    # The answer may depend on this node because of hints. These stand for the
+                    # corrupt record, so count the answer without them. If this node has no hints,
+                    # the member itself lacks data, and its answer proves nothing.
+                    awaited = [
+                        other for other in reply.awaiting if other != me or name not in hints
+                    ]
+                    tally.add_answer(name, reply.record, awaited)
+                else:
+                    tally.add_fault(name, str(reply))
+                    if isinstance(reply, Corrupt) and name not in tally.aside:
+                        lost.append(name)
+            awaited = sorted({a for known in tally.awaiting.values() for a in known})
+            names = [a for a in awaited if a not in tally.records and a not in tally.faults]
+            tally.aside.update(names)
+        return lost
+
+    async def _read(
+        self, name: str, read: peer_messages.Read
+    ) -> peer_messages.PeerReply | Exception:
+        asked = self.view.replica(name).call(read).addTimeout(PATIENCE_S, self.clock)
+        try:
+            return await asked
+        except (DynamoError, CancelledError, TimeoutError) as error:
+            return error
+
+    async def _store(self, bucket_id: bytes, key: bytes, tally: ReadTally, latest: bool) -> None:
+        """Repair the record with the merge of all answers. Fetch chunks that are missing here."""
+        record = tally.merged(latest)
+        try:
+            await self.recovery.mend(bucket_id, key, record, latest=latest)
+        except MissingChunks as error:
+            holders = other_members(self.view, self.view.name)
+            here = self.view.replica(self.view.name)
+            await send_missing_chunks(
+                here, error.digests, lambda digest: fetch_chunk(digest, holders)
+            )
+            await self.recovery.mend(bucket_id, key, record, latest=latest)
+
+    async def _mend_chunk(self, digest: bytes) -> bool:
+        """Try to fetch a chunk. Return True if there is nothing left to do for it."""
+        if not accounting.references(self.recovery.records.engine.view(), digest):
+            return True
+        try:
+            await self.chunks.read(digest)
+            return True
+        except StorageFault:
+            pass
+        try:
+            data = await fetch_chunk(digest, other_members(self.view, self.view.name))
+            await self.chunks.write(digest, data)
+        except DynamoError as error:
+            log.debug("Chunk {name} could not be fetched yet: {why}", name=digest.hex(), why=error)
+            return False
+        self.repaired += 1
+        log.info("Chunk {name} is repaired", name=digest.hex())
+        return True
+
+
+async def _all(work: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
+    """Run coroutines at the same time. Return their results in order, or raise the first error."""
+    return await all_results([Deferred.fromCoroutine(each) for each in work])
+
+
+def _settle(waiting: dict[Any, None], tried: Sequence[Any], settled: Sequence[bool]) -> bool:
+    """Remove what is done, and put the rest at the end. Return True if anything was done."""
+    for item, done in zip(tried, settled, strict=True):
+        waiting.pop(item, None)
+        if not done:
+            waiting[item] = None
+    return any(settled)

@@ -1,0 +1,369 @@
+"""Hinted handoff: delivers the writes that a member missed as soon as it is up again (Dynamo §4.6).
+
+A hint says that a member lacks the record of a key. For each member that is up, the node sends a
+batch of these records, and their chunks where they are missing. It deletes a hint when the member
+has acknowledged the record, and has verified the chunks that go with the hint. If the record
+changed meanwhile, the hint stays for the next round. No progress is stored, because the hints that
+are left are the work that is left.
+
+If a member refuses a record, or no node has its chunks, the others are still delivered. The hint is
+counted and logged once. A large file is sent in pieces, one in each round, so that the others need
+not wait for all of it.
+
+A member that was removed from the ring will never come back for its hints. Their records go to the
+present owners of the key. For owners that are down, new hints are stored.
+
+If the bucket was deleted, its records need not be delivered. Only files that belong to a later
+bucket of the same name are kept (`dynamo.kernel.repair.isolated_files`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList
+
+from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
+from dynamo.kernel.background.outcomes import all_results
+from dynamo.kernel.events import Tell, hints_delivered, tell_nobody
+from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.record import Context, Record
+from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.peers.transfer import (
+    deliver_record,
+    deliver_to_owners,
+    fetch_chunk,
+    hand_over_record,
+    other_members,
+    send_missing_chunks,
+)
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.row_codec import Hint
+from dynamo.log import make_logger
+
+BATCH = 64
+BATCH_BYTES = 8 * 1024 * 1024
+"""A batch for one member ends when its files have this many bytes, so that clients get a turn. Of a
+larger file, one batch brings about so many bytes."""
+
+CONFIRMED_AT_ONCE = 4 * VERIFIED_AT_ONCE
+"""Chunks of one file that its target verifies in one batch."""
+
+TOLD_MIN = 100
+"""If a member was never away, people only hear of at least this many hints for it. A few arise
+whenever an answer comes late."""
+
+STUCK_MAX = 10_000
+"""Refused hints that are remembered for one member. Further ones are sent again in each round."""
+
+LACKING_S = 30.0
+"""Seconds for which chunks must be missing before people hear of it."""
+
+PARTIAL_MAX = 1000
+"""Large files of which it is remembered how far they were sent."""
+
+log = make_logger()
+
+
+class _SentInPart(Exception):
+    """Says that a member has got a piece of a large file, and that there is more of it."""
+
+
+def _note_progress(
+    progress: dict[bytes, tuple[Context, int]], row: bytes, context: Context, done: int
+) -> None:
+    if len(progress) >= PARTIAL_MAX:
+        progress.pop(next(iter(progress)))
+    progress[row] = (context, done)
+
+
+@attrs.define(eq=False)
+class HintedHandoff:
+    """The background task that delivers the hints which this node holds."""
+
+    view: ClusterView
+    records: RecordStore
+    buckets: BucketTable
+    isolated: IsolatedFiles
+    actor: Callable[[], str]
+    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    seconds: Callable[[], float] = lambda: 0.0
+    """Returns the present time by a monotonic clock."""
+
+    tell: Tell = tell_nobody
+    delivered: int = 0
+    delivered_at: dict[str, float] = attrs.field(factory=dict)
+    """By target, the time when it last received a hint."""
+
+    _returned: set[str] = attrs.field(factory=set)
+    """Members that have come up and had missed writes, until people hear that they have them."""
+
+    _delivering: dict[str, tuple[float, int]] = attrs.field(factory=dict)
+    """For each member that still lacks some writes, since when hints are delivered to it, and how
+    many were."""
+
+    _cursor: dict[str, bytes] = attrs.field(factory=dict)
+    """By target, the row of the last hint that was looked at in this round."""
+
+    _stuck: dict[str, dict[bytes, Context | None]] = attrs.field(factory=dict)
+    """By target, the rows of hints that could not be delivered. If the target refused the record,
+    its context is kept here, and the record is not sent again until it has changed."""
+
+    _lacking: dict[bytes, float] = attrs.field(factory=dict)
+    """By the row of a hint, the time since which chunks of its record are missing."""
+
+    _sent: dict[bytes, tuple[Context, int]] = attrs.field(factory=dict)
+    """For the hints of large files that were sent in part, the context of the record, and how many
+    of its chunks the target has."""
+
+    _confirmed: dict[bytes, tuple[Context, int]] = attrs.field(factory=dict)
+    """The same for the chunks that the target has verified, after it has got the record."""
+
+    def undeliverable(self) -> dict[str, int]:
+        """Return for each member that is up how many of its hints cannot be delivered."""
+        return {target: len(rows) for target, rows in self._stuck.items() if rows}
+
+    def member_appeared(self, target: str) -> None:
+        """Try refused hints again, because the member has restarted and may accept them now."""
+        self._stuck.pop(target, None)
+        self._lacking.clear()
+        self._confirmed.clear()
+        self._sent.clear()  # A restarted member has deleted the chunks that no record names.
+        if self.records.hints.counts.get(target, 0):
+            self._returned.add(target)
+
+    def progress(self) -> tuple[int, int]:
+        """Return how many hints this process has delivered, and how many are left."""
+        return self.delivered, sum(self.records.hints.counts.values())
+
+    def deliverable(self) -> int:
+        """Return how many hints can be delivered now, because their target is up."""
+        return sum(
+            n for target, n in self.records.hints.counts.items() if self._can_deliver_to(target)
+        )
+
+    async def step(self) -> bool:
+        """Deliver one batch to each member that is up. Return True if any hint was delivered."""
+        # If this node was removed from the ring, the others may have purged tombstones since. Its
+        # old records would bring deleted files back.
+        if self._is_gone(self.view.name):
+            return False
+        steps = [
+            Deferred.fromCoroutine(self._deliver_held(target))
+            for target in sorted(self.records.hints.counts)
+            if self._can_deliver_to(target)
+        ]
+        progress = await all_results(steps)
+        return any(progress)
+
+    async def _deliver_held(self, target: str) -> bool:
+        since = self.grace.enter()
+        try:
+            return await self._deliver(target)
+        finally:
+            self.grace.leave(since)
+
+    async def _deliver(self, target: str) -> bool:
+        """Deliver one batch to `target`. Return True if there may be more to do now."""
+        records, after = self.records, self._cursor.pop(target, b"")
+        found = records.hints.batch(records.engine.view(), target, after, BATCH)
+        anew = not found
+        if not found and after:
+            # This round is through. The hints that are left failed or have changed, so begin a new
+            # round. That does not count as progress, or with several targets it would never end.
+            found = records.hints.batch(records.engine.view(), target, b"", BATCH)
+        if not found:
+            return False
+        await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
+        gone, began = self._is_gone(target), self.seconds()
+        stuck = self._stuck.setdefault(target, {})
+        calls, rows, hints, size = [], [], [], 0
+        for row, hint in found:
+            self._cursor[target] = row
+            try:
+                record = self.records.read(hint.bucket_id, hint.key)
+            except Corrupt:
+                continue  # When the record is repaired, a later round delivers it.
+            if stuck.get(row) == record.context:
+                continue
+            calls.append(Deferred.fromCoroutine(self._send(target, self._merge(hint, record), row)))
+            rows.append(row)
+            hints.append(hint)
+            size += sum(version.size for version in record.versions)
+            if size > BATCH_BYTES:
+                break
+        outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
+        taken = [hint for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]
+        is_partial = any(not ok and result.check(_SentInPart) for ok, result in outcomes)
+        for row, hint, (ok, result) in zip(rows, hints, outcomes, strict=True):
+            if ok:
+                stuck.pop(row, None)
+                self._lacking.pop(row, None)
+            elif result.check(PeerRefused, MissingChunks):
+                self._note_stuck(target, row, hint, result.value)
+        if taken:
+            await self.records.drop_hints(target, self.actor(), taken)
+            self.delivered += len(taken)
+            self._tell_delivered(target, len(taken), began, gone)
+        # If every hint of a full batch was skipped, there may be others after them.
+        return bool(taken) or is_partial or (not calls and len(found) == BATCH and not anew)
+
+    def _tell_delivered(self, target: str, count: int, began: float, gone: bool) -> None:
+        """Tell people when a member has received all that it missed. `count` hints were delivered
+        since the time `began`."""
+        self.delivered_at[target] = self.seconds()
+        since, before = self._delivering.pop(target, (began, 0))
+        count += before
+        if self.records.hints.counts.get(target, 0):
+            self._delivering[target] = (since, count)
+        elif gone:
+            log.info("All hints for {target}, which left the ring, are settled", target=target)
+        elif target in self._returned or count >= TOLD_MIN:
+            self._returned.discard(target)
+            self.tell(hints_delivered(target, self.view.name, count, self.seconds() - since))
+
+    def _note_stuck(self, target: str, row: bytes, hint: Hint, error: DynamoError) -> None:
+        """Remember a hint that cannot be delivered, and log it once.
+
+        Missing chunks only count if they stay missing. A client may have replaced the file
+        meanwhile, or the target may have restarted and deleted those that it just got.
+        """
+        stuck, why = self._stuck.setdefault(target, {}), str(error)
+        if isinstance(error, MissingChunks):
+            present = self.records.read(hint.bucket_id, hint.key)
+            if present.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
+                return
+            why = "No node that answers has all its chunks. Start the nodes that are away."
+        if row not in stuck:
+            log.error(
+                "{target} missed the file {key!r}, and it cannot be delivered. {why}",
+                key=hint.key[:80].decode("utf-8", "replace"),
+                target=target,
+                why=why,
+            )
+        refused = isinstance(error, PeerRefused) and len(stuck) < STUCK_MAX
+        known = (
+            self.records.read(hint.bucket_id, hint.key, whole=False).context if refused else None
+        )
+        stuck[row] = known
+
+    def _has_lacked_long(self, row: bytes) -> bool:
+        """Note that chunks for a hint are missing. Return True if they have been for a while."""
+        now = self.seconds()
+        if row not in self._lacking and len(self._lacking) >= STUCK_MAX:
+            return True
+        return now - self._lacking.setdefault(row, now) >= LACKING_S
+
+    async def _send(self, target: str, merge: peer_messages.Merge, row: bytes) -> None:
+        """Bring the record of the hint in `row` to where it is needed now.
+
+        That of a deleted bucket goes to the later bucket of that name, if it belongs there. If its
+        file was deleted, the target hears of that first. It may be about to bring the file.
+        """
+        if merge.bucket_id in self.buckets.gone:
+            if merge.record.is_tombstone() and not self._is_gone(target):
+                await self.view.replica(target).call(merge)
+            await self.isolated.save(merge.bucket_id, merge.key, merge.record, missed=True)
+        elif self._is_gone(target):
+            await self._send_to_owners(merge)
+        else:
+            await self._send_to_target(self.view.replica(target), merge, row)
+
+    async def _send_piece(self, replica: Replica, row: bytes, record: Record) -> None:
+        """Send the next chunks of a large file. Raise `_SentInPart` if there are more."""
+        if sum(version.size for version in record.versions if version.chunks) <= BATCH_BYTES:
+            return  # The few chunks are sent together with the record.
+        # Sorting hundreds of thousands of digests for each piece would take most of the time.
+        chunks = [digest for version in record.versions for digest in version.chunks]
+        context, done = self._sent.pop(row, (record.context, 0))
+        done = done if context == record.context else 0
+        holders = [self.view.replica(self.view.name), *other_members(self.view, replica.name)]
+        done += await send_missing_chunks(
+            replica,
+            chunks[done:],
+            lambda digest: fetch_chunk(digest, holders),
+            bytes_max=BATCH_BYTES,
+        )
+        if done < len(chunks):
+            _note_progress(self._sent, row, record.context, done)
+            raise _SentInPart
+
+    async def _confirm_piece(
+        self, replica: Replica, row: bytes, merge: peer_messages.Merge
+    ) -> None:
+        """Make the target verify the next chunks that the hint keeps on this disk.
+
+        Raise `_SentInPart` if there are more.
+        """
+        place, record = (merge.bucket_id, merge.key), merge.record
+        context, done = self._confirmed.pop(row, (record.context, 0))
+        chunks = [digest for version in record.versions for digest in version.chunks]
+        if not chunks or not self.records.read_owned_and_held(*place, whole=False)[1].versions:
+            return  # An owner keeps its own copy.
+        done = done if context == record.context else 0
+        await confirm_chunks(self.view, replica, place, chunks[done : done + CONFIRMED_AT_ONCE])
+        if done + CONFIRMED_AT_ONCE < len(chunks):
+            _note_progress(self._confirmed, row, record.context, done + CONFIRMED_AT_ONCE)
+            raise _SentInPart
+
+    async def _send_to_target(
+        self, replica: Replica, merge: peer_messages.Merge, row: bytes
+    ) -> None:
+        """Send a record to its target and, while the ring changes, to the future owners too.
+
+        `row` is that of the hint.
+
+        A future owner may have copied the partition from the target before the target had this
+        record. Raises `NotReady` if a future owner is down or the ring has changed. The hint then
+        has to stay, because the target may soon not own the key any more.
+        """
+        view, layout = self.view, self.view.layout
+        coming = view.second_ring if layout.stage == "coming" else view.ring
+        if row not in self._confirmed:
+            await self._send_piece(replica, row, merge.record)
+        known = await deliver_record(view, replica, merge)
+        if merge.record.context and not known:
+            raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
+        await self._confirm_piece(replica, row, merge)
+        if view.layout != layout:
+            raise NotReady("The ring has changed.")
+        if layout.stage == "steady" or coming is None:
+            return
+        copies = self.buckets.copies_of(merge.bucket_id, coming.copies)
+        away = []
+        for owner in coming.owners(coming.partition(merge.bucket_id, merge.key), copies):
+            if owner == view.name or view.is_healthy(owner):
+                await hand_over_record(view, view.replica(owner), merge)
+            else:
+                away.append(owner)
+        if away:
+            raise NotReady(f"{', '.join(away)} must be up, because the key will be theirs.")
+
+    def _can_deliver_to(self, target: str) -> bool:
+        """Return True if hints for this member can be delivered now.
+
+        If the member was removed from the ring, they go to the present owners.
+        """
+        well = self.view.is_healthy(target) and target != self.view.name
+        return well or self._is_gone(target)
+
+    def _is_gone(self, target: str) -> bool:
+        """Return True if the present layout has no member of this name."""
+        layout = self.view.layout
+        return layout.version > 0 and not layout.knows(target)
+
+    async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
+        """Store a record on all owners of its key, or a hint for each owner that is down."""
+        copies = self.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
+        await deliver_to_owners(self.view, copies, merge)
+
+    def _merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
+        bucket = self.buckets.by_id.get(hint.bucket_id)
+        latest = bucket is not None and bucket.properties.conflicts == "latest"
+        return peer_messages.Merge(hint.bucket_id, hint.key, record, latest)

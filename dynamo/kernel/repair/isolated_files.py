@@ -1,0 +1,126 @@
+"""Brings files from a deleted generation of a bucket to the present one.
+
+`dynamo.kernel.model.isolated_writes` says which files these are. They are looked for before a
+deleted generation is freed, and before a hint for one of its keys is dropped. If the bucket is
+still deleted, it is made again for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import attrs
+
+from dynamo.errors import Corrupt, MissingChunks, PeerRefused
+from dynamo.features.versioning.rules.file_versions import is_delete_marker
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model import isolated_writes
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.peers.transfer import deliver_to_owners
+from dynamo.kernel.storage.records import record_rows, row_keys
+from dynamo.kernel.storage.records.record_rows import RECORDS
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire.peer_messages import Merge
+from dynamo.log import make_logger
+
+KEYS = 256
+"""Keys that one call of `save_some` looks at."""
+
+Restore = Callable[[str, Callable[[Bucket], bool]], Awaitable[Bucket]]
+"""Makes a deleted bucket again, if the function still returns True for its latest state. Returns
+the bucket's state
+(`dynamo.kernel.coordinator.buckets.bucket_changes.BucketCoordinator.restore`)."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class IsolatedFiles:
+    """Finds files of deleted buckets that belong to the present ones, and brings them there."""
+
+    view: ClusterView
+    records: RecordStore
+    buckets: BucketTable
+    wall_ms: Callable[[], int]
+    """The wall clock, in milliseconds since the epoch."""
+    restore: Restore
+
+    async def save(self, bucket_id: bytes, key: bytes, record: Record, *, missed: bool) -> None:
+        """Store the part of a whole record that belongs to the present generation on its owners.
+
+        `bucket_id` is the id of a deleted generation. `missed` is True if a hint says that an owner
+        missed the record. Raises `DynamoError` if an owner that is up does not take it, or if the
+        bucket has to be made again and too few members answer.
+        """
+        present, now_ms = self._present(bucket_id), self.wall_ms()
+        is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
+        if is_needed(present):
+            present = await self.restore(present.name, is_needed)
+            record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
+        new_key, moved = isolated_writes.move(
+            bucket_id, key, record, present, now_ms=now_ms, missed=missed
+        )
+        if not moved.has_history():
+            return
+        latest = present.properties.conflicts == "latest"
+        copies = self.buckets.copies_of(present.bucket_id, self.view.ring.copies)
+        merge = Merge(present.bucket_id, new_key, moved, latest)
+        try:
+            await deliver_to_owners(self.view, copies, merge)
+        except (MissingChunks, PeerRefused) as error:
+            if not all(self.view.is_healthy(member.name) for member in self.view.ring.members):
+                raise  # A node that is away may help later.
+            log.error(
+                "{key} was stored in bucket {name} after the bucket had been deleted. It cannot be "
+                "brought to the new bucket of that name, and is lost: {why}",
+                key=repr(new_key[:80]),
+                name=repr(present.name),
+                why=error,
+            )
+            return
+        if all(is_delete_marker(version) for version in moved.siblings()):
+            return  # The file was deleted there.
+        log.info(
+            "{key} was stored in bucket {name} by a node that could not know that the bucket had "
+            "been deleted. It is in the new bucket of that name now.",
+            key=repr(new_key[:80]),
+            name=repr(present.name),
+        )
+
+    async def save_some(self, bucket_id: bytes, after: bytes) -> bytes | None:
+        """Do what `save` does for the next records that this node owns, after the key `after`.
+
+        Return the last of their keys, None if there are no more. Return b"" to begin again, because
+        the bucket was made again for one of them.
+        """
+        was_there = self._present(bucket_id).is_there
+        await self.records.load_range(bucket_id, after, KEYS)
+        view, hints = self.records.engine.view(), self.records.hints
+        found: list[tuple[bytes, bool]] = []
+        last = None
+        start = after + b"\0" if after else b""
+        for count, (key, data) in enumerate(row_keys.walk(view, RECORDS, bucket_id, start), 1):
+            kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+            missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
+            if (missed and was_there) or isolated_writes.is_marked(kept.record):
+                found.append((key, missed))
+            if count == KEYS:
+                last = key
+                break
+        for key, missed in found:
+            await self.records.load([(bucket_id, key)])
+            try:
+                record = self.records.read(bucket_id, key)
+            except Corrupt:
+                continue  # Nobody repairs a deleted bucket. Other nodes have their own copies.
+            await self.save(bucket_id, key, record, missed=missed)
+        if not was_there and self._present(bucket_id).is_there:
+            return b""
+        return last
+
+    def _present(self, bucket_id: bytes) -> Bucket:
+        """Return the present state of the bucket that a deleted generation belonged to."""
+        return self.buckets.get(self.buckets.gone[bucket_id])

@@ -1,0 +1,248 @@
+"""Finds out where one partition differs between this node and another owner, and repairs it.
+
+The Merkle trees lead to the leaves that differ. Both nodes then list the keys of these leaves. A
+second later, when writes in progress should have reached both, each key that differed is compared
+again (`Inspect`). If it still differs, both nodes get the merge of their records, with missing
+chunks first. A key that cannot be repaired is left to the next round, and delays no other.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredSemaphore
+
+from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, PeerRefused
+from dynamo.kernel.background.outcomes import all_outcomes
+from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.peers.transfer import deliver_record
+from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.storage.records import key_index
+from dynamo.kernel.wire import peer_messages
+from dynamo.log import make_logger
+
+LEAVES_AT_ONCE = 16
+KEYS_AT_ONCE = 64
+MENDING_MAX = 8
+"""Keys that are repaired at the same time. Each may need a chunk of 1 MiB in memory."""
+
+SETTLE_S = 1.0
+"""Seconds until keys that differed are compared again."""
+
+log = make_logger()
+
+Key = tuple[bytes, bytes]
+
+
+@attrs.define(eq=False)
+class RepairCounters:
+    """The work that anti-entropy has done since the node started."""
+
+    compared: int = 0
+    """Pairs of tree roots that were compared."""
+
+    listed: int = 0
+    """Keys whose fingerprints were compared."""
+
+    read: int = 0
+    """Keys whose records were compared."""
+
+    repaired: int = 0
+    """Keys that were repaired, on either node."""
+
+
+@attrs.define(eq=False)
+class RepairContext:
+    """The parts of the node that are needed to compare and repair partitions."""
+
+    view: ClusterView
+    keeper: TreeResponder
+    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    tally: RepairCounters = attrs.field(factory=RepairCounters)
+    slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(MENDING_MAX))
+
+    def copy_counts(self) -> tuple[int, ...]:
+        """Return all numbers of copies in use: those that buckets ask for, and the default."""
+        return tuple(sorted(self.keeper.buckets.copy_counts(self.view.ring.copies)))
+
+
+@attrs.define(eq=False)
+class PartitionSync:
+    """The repair of one partition that differs between this node and `peer`."""
+
+    context: RepairContext
+    peer: str
+    copies: int
+    """Only keys of buckets with this number of copies are compared."""
+
+    partition: int
+    ready_at: float = 0.0
+    """Time when the next step may begin. `now` is read from the same clock."""
+
+    leaves_at_once: int = LEAVES_AT_ONCE
+    confirmed: int = 0
+    """Keys that still differed when they were compared again."""
+
+    failed: int = 0
+    """Keys that could not be repaired."""
+
+    may_succeed: bool = False
+    """True if a key failed for a reason that passes, such as a full disk."""
+
+    _leaves: list[int] | None = None
+    """The differing leaves whose keys are not listed yet. None before the first step."""
+
+    _after: bytes = b""
+    """The index key up to which the keys of the present leaves are listed."""
+
+    _keys: deque[Key] = attrs.field(factory=deque)
+    """Keys that differed and have to be compared again."""
+
+    async def step(self, now: float) -> bool:
+        """Do a bounded piece of the repair. Return True if all of it is done.
+
+        Raises `PeerFault` if the peer fails. A key that cannot be repaired is only counted.
+        """
+        if self._leaves is None:
+            self._leaves = await self._descend()
+        elif self._keys:
+            some = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
+            await self._mend_all(some)
+        if self._keys:
+            return False
+        if not self._leaves:
+            return True
+        self._keys.extend(await self._list())
+        if self._keys:
+            self.ready_at = now + SETTLE_S
+        return not self._keys and not self._leaves
+
+    @property
+    def _replica(self) -> Replica:
+        return self.context.view.replica(self.peer)
+
+    async def _descend(self) -> list[int]:
+        """Follow the trees down from the root, and return the leaves that differ."""
+        merkle_index = self.context.keeper.merkle_index
+        shape, nodes = merkle_index.shape, [0]
+        for level in range(shape.depth):
+            op = peer_messages.TreeLevel(self.copies, self.partition, level, tuple(nodes))
+            reply = await self._replica.call(op)
+            if not isinstance(reply, peer_messages.TreeLevelReply):
+                raise PeerBroke(self.peer, "did not answer with a level of a tree")
+            children = shape.children(level, nodes)
+            leaves = merkle_index.leaves(self.copies, self.partition)
+            try:
+                nodes = shape.differing(leaves, level + 1, children, reply.hashes)
+            except ValueError as error:
+                raise PeerBroke(self.peer, str(error)) from error
+        return nodes
+
+    async def _list(self) -> list[Key]:
+        """Return the next keys that differ, from up to `leaves_at_once` leaves."""
+        assert self._leaves is not None
+        leaves = self._leaves[: self.leaves_at_once]
+        op = peer_messages.TreeKeys(self.copies, self.partition, tuple(leaves), self._after)
+        reply = await self._replica.call(op)
+        if not isinstance(reply, peer_messages.TreeKeysReply):
+            raise PeerBroke(self.peer, "did not answer with keys")
+        keeper = self.context.keeper
+        mine, my_last = keeper.listing(self.copies, self.partition, leaves, self._after)
+        theirs = {key_index.index_row(inc, key): (inc, key, mark) for inc, key, mark in reply.keys}
+        self.context.tally.listed += len(mine) + len(theirs)
+        # Each node lists only so many keys at a time. Compare up to where both lists are complete.
+        ends = [last for last in (my_last, reply.last) if last]
+        horizon = min(ends) if ends else b""
+        if horizon and horizon <= self._after:
+            raise PeerBroke(self.peer, "sent the same keys twice")
+        if not horizon:
+            del self._leaves[: self.leaves_at_once]
+        self._after = horizon
+        differing = []
+        for place in sorted({*mine, *theirs}):
+            if horizon and place > horizon:
+                break
+            ours, other = mine.get(place), theirs.get(place)
+            # Only the peer has this key. If its bucket is deleted here, there is nothing to repair.
+            if ours is None and other is not None:
+                if other[0] in keeper.buckets.by_id:
+                    differing.append((other[0], other[1]))
+            elif ours is not None and (other is None or other[2] != ours.fingerprint):
+                differing.append((ours.bucket_id, ours.key))
+        return differing
+
+    async def _mend_all(self, keys: list[Key]) -> None:
+        """Repair some keys at the same time. Raises the peer's error if the peer itself failed."""
+        slots = self.context.slots
+        calls = [slots.run(self._mending, key) for key in keys]
+        outcomes = await all_outcomes(calls)
+        lost: PeerFault | None = None
+        for (ok, result), (_, key) in zip(outcomes, keys, strict=True):
+            if ok:
+                continue
+            error = result.value
+            self.failed += 1
+            self.may_succeed |= not isinstance(error, MissingChunks | PeerRefused)
+            if isinstance(error, PeerFault) and not isinstance(error, PeerRefused):
+                lost = error
+            elif isinstance(error, DynamoError):
+                log.warn(
+                    "{key} could not be repaired and is tried again in the next round: {why}",
+                    key=repr(key[:80]),
+                    why=error,
+                )
+            else:
+                log.failure(
+                    "{key} could not be repaired and is tried again in the next round",
+                    failure=result,
+                    key=repr(key[:80]),
+                )
+        if lost is not None:
+            raise lost
+
+    async def _mend_held(self, key: Key) -> None:
+        since = self.context.grace.enter()
+        try:
+            await self._mend(*key)
+        finally:
+            self.context.grace.leave(since)
+
+    def _mending(self, key: Key) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._mend_held(key))
+
+    async def _mend(self, bucket_id: bytes, key: bytes) -> None:
+        """Give both nodes the merge of their two records of a key, if these still differ."""
+        records, view, peer = self.context.keeper.records, self.context.view, self._replica
+        bucket = self.context.keeper.buckets.by_id.get(bucket_id)
+        if bucket is None:
+            return
+        latest = bucket.properties.conflicts == "latest"
+        self.context.tally.read += 1
+        reply = await peer.call(peer_messages.Inspect(bucket_id, key))
+        if not isinstance(reply, peer_messages.InspectReply):
+            raise PeerBroke(self.peer, "did not answer with a record")
+        mine, theirs = records.read_owned_and_held(bucket_id, key, whole=False)[0], reply.owned
+        if mine.has_same_versions(theirs):
+            return
+        self.confirmed += 1
+        # Records without their bytes are enough to see whether the peer has anything new.
+        if not mine.merge(theirs, latest=latest).has_same_versions(mine):
+            full = await peer.call(peer_messages.Read(bucket_id, key, True))
+            if not isinstance(full, peer_messages.ReadReply) or _is_short(full.record):
+                raise PeerBroke(self.peer, "did not answer with a whole record")
+            pulled = peer_messages.Merge(bucket_id, key, full.record, latest)
+            await deliver_record(view, view.replica(view.name), pulled)
+            mine = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+        if not mine.has_same_versions(theirs):
+            await records.load([(bucket_id, key)])
+            mine = records.read_owned_and_held(bucket_id, key)[0]
+            await deliver_record(view, peer, peer_messages.Merge(bucket_id, key, mine, latest))
+        self.context.tally.repaired += 1
+
+
+def _is_short(record: Record) -> bool:
+    """Return True if the bytes of a version were left out."""
+    return any(version.stripped for version in record.versions)

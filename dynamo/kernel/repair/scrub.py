@@ -1,0 +1,379 @@
+"""Scrub: reads everything on this disk again and again, to find what has become corrupt.
+
+A pass goes through six parts in order: hints, owned records, copies held for others, the chunks
+that they refer to, chunk files without a reference, and small bodies without a record. A pass
+begins when `interval` seconds have passed since the last one began. It is spread over half of that
+time, so that clients do not notice it, and reads at most `bytes_per_second`. Its position is stored
+now and then, so that it goes on there after a restart.
+`dynamo.kernel.repair.corruption_repair` repairs what is corrupt.
+
+A chunk without a reference may belong to an upload in progress. It is deleted if nobody has needed
+it for `orphan_s` seconds.
+
+The row of a hint names its key only by a digest. If a hint is corrupt, its key is looked for among
+the records that the same pass reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import StorageFault
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.storage.disk.preloader import pages_read
+from dynamo.kernel.storage.records import accounting, bodies, hints, record_rows, row_keys
+from dynamo.kernel.storage.records.record_rows import TABLES
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.wire.row_codec import ScrubPosition
+from dynamo.log import make_logger
+
+ROWS_MAX = 128
+ROWS_BYTES = 256 * 1024
+"""Rows that are read at a time, and in one step."""
+
+STEP_BYTES = 4 * 1024 * 1024
+"""The most that one step reads."""
+
+LOOK_BYTES = 4096
+"""The cost of the smallest read, because even a look that finds nothing costs time."""
+
+ROW_BYTES = 512
+"""The cost of looking at a record that is most likely in memory."""
+
+SLOW_PART = 0.1
+"""The part of its time that a slow disk has for the scrub. Such a disk needs long for small files,
+although they have few bytes."""
+
+SPREAD = 0.5
+"""The part of `interval` over which a pass is spread."""
+
+PASS_BYTES = 2 * 1024 * 1024
+FILE_BYTES = 1024
+"""What a pass costs, and what each file adds to it, besides the content of the files."""
+
+NAME_BYTES = 64
+"""The cost of a file name in a folder."""
+
+ORPHAN_S = 24 * 3600.0
+ORPHANS_MAX = 100_000
+"""Chunks without a reference that are remembered. Further ones are found in a later pass."""
+
+HINTS_MAX = 1000
+"""Corrupt hints that one pass tries to restore."""
+
+WRITE_DOWN_S = 30.0
+"""Seconds after which the position of the pass is stored again."""
+
+HINTS, RECORDS, HELD, CHUNKS, ORPHANS, BODIES = range(6)
+"""The parts of a pass, in order."""
+
+START = ScrubPosition()
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class Scrubber:
+    """The background task that verifies this node's disk."""
+
+    recovery: RowRepair
+    corruption_repair: CorruptionRepair
+    clock: IReactorTime
+    bytes_per_second: int
+    interval: float
+    verified: Callable[[int], object] = lambda count: None
+    """Called with the number of rows and chunks that were read and found intact."""
+
+    is_hurried: Callable[[], bool] = lambda: False
+    """Returns True if an operator wants the pass to end soon."""
+
+    orphan_s: float = ORPHAN_S
+    passes: int = 0
+    """Passes completed by this process."""
+
+    _place: ScrubPosition = START
+    _under_way: bool = False
+    _due: float = 0.0
+    """Time when the next pass may begin."""
+
+    _credit: float = 0.0
+    """Bytes that may be read now without exceeding the rate. Below 0 after a large read."""
+
+    _credited: float = 0.0
+    """Time when `_credit` was last increased."""
+
+    _written_down: float = 0.0
+    """Time when the position was last stored."""
+
+    _done: int = 0
+    _in_pass: int = 0
+    """Bytes read by this process, and in this pass."""
+
+    _orphans: dict[bytes, float] = attrs.field(factory=dict)
+    """Chunks without a reference, and when each was first seen to be one."""
+
+    _bad_hints: dict[bytes, list[bytes]] = attrs.field(factory=dict)
+    """The rows of corrupt hints, by the part of the row that stands for the key."""
+
+    def load(self) -> None:
+        """Go on where the last process stopped."""
+        self._place = accounting.scrub_position(self.recovery.records.engine.view())
+
+    def chunk_written(self, digest: bytes) -> None:
+        """Keep a chunk, because somebody has written it again and a record will refer to it."""
+        self._orphans.pop(digest, None)
+
+    def progress(self) -> tuple[int, int]:
+        """Return the bytes read by this process, and about how many are left of this pass."""
+        if not self._under_way:
+            return self._done, 0
+        _, size = self.recovery.records.totals()
+        return self._done, max(size - self._in_pass, 0)
+
+    async def step(self) -> bool:
+        """Verify a piece of the disk. Return True if the next piece may follow at once."""
+        now = self.clock.seconds()
+        if not self._under_way:
+            if now < self._due:
+                return False
+            self._under_way, self._due = True, now + self.interval
+            self._credited = self._written_down = now
+            self._in_pass = 0
+        most, rate = max(self.bytes_per_second, LOOK_BYTES), self._rate()
+        self._credit += rate * (now - self._credited)
+        self._credit = min(self._credit, most, STEP_BYTES)
+        self._credited = now
+        # Unlike chunks, rows take much processor time. So only rows end a step early.
+        held_up = 0
+        while self._credit > 0 and held_up < ROWS_BYTES:
+            in_rows = self._place.part not in (CHUNKS, ORPHANS)
+            began = self.clock.seconds()
+            used = await self._stretch()
+            held_up += used if in_rows else 0
+            self._credit -= max(used, self._cost_of(self.clock.seconds() - began, rate))
+            self._done += used
+            self._in_pass += used
+            if self._place == START:
+                await self._finish()
+                return False
+        if now >= self._written_down + WRITE_DOWN_S:
+            self._written_down = now
+            await self.recovery.write_down(self._place)
+        return rate == self.bytes_per_second or self._credit > 0
+
+    async def _finish(self) -> None:
+        self._under_way = False
+        self.passes += 1
+        await self.recovery.write_down(self._place)
+        log.debug("A scrub pass has verified {bytes} bytes", bytes=self._in_pass)
+
+    def _rate(self) -> float:
+        """Return how many bytes to read a second."""
+        # The totals leave out tombstones and copies for others, so a pass may take longer.
+        is_late = self.clock.seconds() >= self._due - (1 - SPREAD) * self.interval
+        if is_late or self.is_hurried():
+            return self.bytes_per_second
+        files, size = self.recovery.records.totals()
+        work = PASS_BYTES + files * FILE_BYTES + size
+        return min(self.bytes_per_second, work / (SPREAD * self.interval))
+
+    def _cost_of(self, seconds: float, rate: float) -> float:
+        """Return how many bytes so much time of the disk counts for."""
+        is_slow = self.recovery.records.preloader.is_needed
+        return seconds * rate / SLOW_PART if is_slow else 0.0
+
+    async def _stretch(self) -> int:
+        """Verify what comes next and move on. Return how many bytes that counts for."""
+        part = self._place.part
+        if part == HINTS:
+            return self._hints()
+        if part in (RECORDS, HELD):
+            return await self._rows(TABLES[part - RECORDS])
+        if part == BODIES:
+            return await self._bodies()
+        return await (self._chunk() if part == CHUNKS else self._unreferred())
+
+    def _next_part(self) -> None:
+        part = self._place.part + 1
+        self._place = ScrubPosition(part) if part <= BODIES else START
+
+    # Rows.
+
+    def _hints(self) -> int:
+        if not self._place.key:  # A new pass begins.
+            self._bad_hints = {}
+        view = self.recovery.records.engine.view()
+        bad, last = hints.corrupt_hints(view, self._place.key, ROWS_MAX)
+        for row in bad[: max(HINTS_MAX - len(self._bad_hints), 0)]:
+            log.error(
+                "The hint in row {row} is corrupt. It is restored if this node has its key.",
+                row=row.hex(),
+            )
+            self.corruption_repair.corrupt("hint")
+            self._bad_hints.setdefault(hints.tail_of(row), []).append(row)
+        if last:
+            self._place = ScrubPosition(HINTS, b"", last)
+        else:
+            self._next_part()
+        return LOOK_BYTES
+
+    async def _rows(self, table: str) -> int:
+        # Rows of deleted buckets are left to `BucketCleanup`.
+        known = sorted(self.corruption_repair.buckets.by_id)
+        bucket_id = next((i for i in known if i >= self._place.bucket_id), None)
+        if bucket_id is None:
+            await self._end_of_rows(table)
+            return LOOK_BYTES
+        after = self._place.key if bucket_id == self._place.bucket_id else b""
+        records = self.recovery.records
+        rows = await records.preloader.call(partial(_verify, records, table, bucket_id, after))
+        if rows.ended:
+            self._place = ScrubPosition(self._place.part, bucket_id + b"\x00")
+        else:
+            self._place = ScrubPosition(self._place.part, bucket_id, rows.keys[-1])
+        self.verified(len(rows.keys) - len(rows.corrupt))
+        for key in rows.corrupt:
+            self.corruption_repair.record_corrupt(bucket_id, key)
+        for key in rows.uncounted:
+            await self.recovery.restore_references(bucket_id, key)
+        if self._bad_hints:
+            tails = [(hints.tail(bucket_id, key), key) for key in rows.keys]
+            found = [(row, key) for tail, key in tails for row in self._bad_hints.pop(tail, [])]
+            if found:
+                await self.recovery.renew_hints(found)
+        return max(rows.size, LOOK_BYTES)
+
+    async def _end_of_rows(self, table: str) -> None:
+        """Begin the next part. After the last table, delete the hints that stay corrupt."""
+        self._next_part()
+        if table != TABLES[-1] or not self._bad_hints:
+            return
+        lost = [row for tail in sorted(self._bad_hints) for row in self._bad_hints[tail]]
+        self._bad_hints = {}
+        await self.recovery.delete_hints(lost)
+
+    async def _bodies(self) -> int:
+        """Delete bodies that no record names. A corrupt record may have left them."""
+        records, after = self.recovery.records, self._place.key
+        places, unnamed = await records.preloader.call(partial(_look_at_bodies, records, after))
+        if len(places) < ROWS_MAX:
+            self._next_part()
+        else:
+            self._place = ScrubPosition(BODIES, b"", places[-1])
+        if unnamed:
+            log.info("Deleting {n} small bodies that no record refers to", n=len(unnamed))
+            await self.recovery.delete_unnamed(unnamed)
+        return ROWS_MAX * ROW_BYTES
+
+    # Chunks.
+
+    async def _chunk(self) -> int:
+        view = self.recovery.records.engine.view()
+        digest, _ = next(view.scan("refs", self._place.key + b"\x00"), (b"", b""))
+        del view  # It is only valid until control returns to the reactor.
+        if not digest:
+            self._next_part()
+            return LOOK_BYTES
+        self._place = ScrubPosition(CHUNKS, b"", digest)
+        try:
+            data = await self.corruption_repair.chunks.read(digest)
+        except StorageFault as error:
+            self.corruption_repair.chunk_corrupt(digest, error)
+            return LOOK_BYTES
+        self.verified(1)
+        return max(len(data), LOOK_BYTES)
+
+    async def _unreferred(self) -> int:
+        """Look at the chunk files in the next folder, and delete those that nobody has needed."""
+        # A folder has all chunks whose digest begins with the same byte.
+        first = self._place.key[0] if self._place.key else 0
+        names = await self.corruption_repair.chunks.names(first)
+        records, now = self.recovery.records, self.clock.seconds()
+        unused = [] if records.chunks.is_doubted else await records.unreferenced(names)
+        old = []
+        for name in unused:
+            if name not in self._orphans and len(self._orphans) >= ORPHANS_MAX:
+                continue
+            if now - self._orphans.setdefault(name, now) >= self.orphan_s:
+                old.append(name)
+        keep = set(unused)
+        for name in [n for n in self._orphans if n[0] == first and n not in keep]:
+            del self._orphans[name]
+        if old:
+            log.info("Deleting {n} chunk files that no record refers to", n=len(old))
+            self.recovery.records.uses.forget_uploads(old)
+            await self.recovery.records.discard(old)
+        if first == 255:
+            self._next_part()
+        else:
+            self._place = ScrubPosition(ORPHANS, b"", bytes([first + 1]))
+        return max(LOOK_BYTES, NAME_BYTES * len(names))
+
+
+class _Verified(NamedTuple):
+    """The result of one look at some records."""
+
+    keys: Sequence[bytes]
+    corrupt: Sequence[bytes]
+
+    uncounted: Sequence[bytes]
+    """The keys of records that name a chunk without a reference count."""
+
+    size: int
+    """The bytes that were read."""
+
+    ended: bool
+    """True if the bucket has no more records."""
+
+
+def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) -> _Verified:
+    """Read and verify the next records of a bucket, with their bodies. Any thread may call this."""
+    view, size = records.engine.view(), 0
+    keys: list[bytes] = []
+    corrupt: list[bytes] = []
+    uncounted: list[bytes] = []
+    start = after + b"\x00" if after else b""
+    for key, data in row_keys.walk(view, table, bucket_id, start):
+        row = row_keys.row(bucket_id, key)
+        kept = record_rows.decode(table, row, data)
+        if not kept.is_corrupt:
+            before = pages_read()
+            kept = record_rows.check_bodies(view, table, bucket_id, key, kept)
+            if pages_read() > before:
+                _give_back(records, [p for p, _ in bodies.stored_apart(table, row, kept.record)])
+            size += sum(v.size for v in kept.record.versions if v.stripped)
+        keys.append(key)
+        if kept.is_corrupt:
+            corrupt.append(key)
+        elif not all(accounting.references(view, d) for d in kept.record.chunk_digests()):
+            uncounted.append(key)
+        size += len(key) + len(data)
+        if len(keys) >= ROWS_MAX or size >= ROWS_BYTES:
+            return _Verified(keys, corrupt, uncounted, size, False)
+    return _Verified(keys, corrupt, uncounted, size, True)
+
+
+def _look_at_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the row keys of the next bodies, and those that no record names. Any thread may call
+    this."""
+    view, before = records.engine.view(), pages_read()
+    places = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
+    if pages_read() > before:
+        _give_back(records, places)
+    return places, [place for place in places if not bodies.is_named(view, place)]
+
+
+def _give_back(records: RecordStore, places: Sequence[bytes]) -> None:
+    """Give back the memory of bodies that only the scrub has read.
+
+    Otherwise they take the place of pages that clients use.
+    """
+    for place in places:
+        records.engine.give_back(bodies.BODIES, place)

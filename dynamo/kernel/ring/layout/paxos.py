@@ -1,0 +1,205 @@
+"""Paxos among the members, to decide the next layout (Lamport, "Paxos Made Simple", 2001).
+
+Each layout version is a Paxos instance of its own. The members of the ring before it decide it. Any
+member may propose. If a proposer learns that another value may have been decided already, it
+completes that value first. Then it proposes its own for the next version. If too few members can
+have accepted a value, it was never decided, and the proposer drops it. Otherwise a change that
+failed could still happen much later. Changing the ring needs a majority of the members. Reads and
+writes of clients do not depend on this.
+
+An acceptor writes its promise to disk before it answers. If its disk was lost or restored from a
+backup, it may have forgotten promises. It says so with its vote, and this vote then counts only if
+all members vote. If a decision was made, at least one of them remembers it. A member that is down
+and that the change removes is left out of "all", because its operator says that it will not come
+back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Set
+
+import attrs
+import msgspec
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.ring.layout.layout import Layout
+
+Ballot = tuple[int, str]
+"""A round number, and the name of the proposer."""
+
+NO_BALLOT: Ballot = (0, "")
+
+
+class AcceptorState(msgspec.Struct, frozen=True, array_like=True):
+    """The promise and the vote of an acceptor for one layout version."""
+
+    version: int = 0
+    promised: Ballot = NO_BALLOT
+    """The acceptor refuses lower ballots than this one."""
+
+    accepted: Ballot = NO_BALLOT
+    """Last ballot that the acceptor accepted."""
+
+    value: Layout | None = None
+    """The layout that it accepted with that ballot."""
+
+    def about(self, version: int) -> AcceptorState:
+        """Return the state for this version.
+
+        It is empty if nothing was promised for the version yet.
+        """
+        return self if self.version == version else AcceptorState(version)
+
+    def prepare(self, ballot: Ballot) -> AcceptorState | None:
+        """Return the state after promising this ballot, or None if the ballot is not high enough.
+
+        A ballot is promised only once. If it comes again, its proposer may have restarted and
+        forgotten that it used the ballot for another value.
+        """
+        if ballot <= self.promised:
+            return None
+        return msgspec.structs.replace(self, promised=ballot)
+
+    def add_accept(self, ballot: Ballot, value: Layout) -> AcceptorState | None:
+        """Return the state after accepting a value, or None if a higher ballot was promised."""
+        if ballot < self.promised:
+            return None
+        return AcceptorState(self.version, ballot, ballot, value)
+
+
+@attrs.define
+class LayoutProposal:
+    """A proposer's ballot, with the votes received so far."""
+
+    version: int
+    ballot: Ballot
+    value: Layout
+    """The layout that the proposer wants."""
+
+    acceptor_names: frozenset[str]
+    """The members that may vote."""
+
+    needed: int
+    """Votes that are needed. Votes of members that forgot their promises do not count, unless all
+    vote."""
+
+    gone: frozenset[str] = frozenset()
+    """Acceptors that are down and that the change removes. "All" does not include them."""
+
+    chosen: Layout | None = None
+    """The value that the acceptors are asked to accept. None until enough of them have promised."""
+
+    _promises: dict[str, AcceptorState] = attrs.field(factory=dict)
+    _accepts: set[str] = attrs.field(factory=set)
+    _forgot: set[str] = attrs.field(factory=set)
+
+    def add_promise(self, name: str, promise: AcceptorState, *, forgot: bool = False) -> None:
+        """Count an acceptor's promise.
+
+        `forgot` is True if the acceptor may have lost earlier promises.
+        """
+        if name in self.acceptor_names and self.chosen is None:
+            self._promises.setdefault(name, promise)
+            self._note(name, forgot)
+
+    def add_accept(self, name: str, *, forgot: bool = False) -> None:
+        """Count an acceptor's vote for the value."""
+        if name in self.acceptor_names:
+            self._accepts.add(name)
+            self._note(name, forgot)
+
+    @property
+    def heard(self) -> bool:
+        """True once enough acceptors have promised."""
+        return self._enough(self._promises.keys())
+
+    @property
+    def is_free(self) -> bool:
+        """True once the acceptors can be asked to accept the layout that the proposer wants.
+
+        If it is False although enough acceptors have promised, more promises may make it True.
+        """
+        return self.heard and self.value_to_accept == self.value
+
+    def choose(self) -> Layout:
+        """Choose the value that the acceptors should accept. Later promises are ignored."""
+        assert self.heard, "another value may have been decided"
+        self.chosen = self.value_to_accept
+        return self.chosen
+
+    @property
+    def decided(self) -> bool:
+        return self._enough(self._accepts)
+
+    def _note(self, name: str, forgot: bool) -> None:
+        if forgot:
+            self._forgot.add(name)
+
+    def _enough(self, names: Set[str]) -> bool:
+        if len(names) < self.needed:
+            return False
+        # If all have voted, a member that remembers an earlier decision is among them.
+        return names >= self.acceptor_names - self.gone or len(names - self._forgot) >= self.needed
+
+    @property
+    def value_to_accept(self) -> Layout:
+        """Return the value to accept by the promises so far.
+
+        Only the value with the highest accepted ballot may be decided already, because each
+        proposer follows this rule. If so, it must be kept.
+        """
+        last = max(self._promises.values(), key=lambda p: p.accepted)
+        return last.value if last.value and self._may_be_decided(last.value) else self.value
+
+    def _may_be_decided(self, value: Layout) -> bool:
+        """Return True if enough acceptors may have accepted the value.
+
+        An acceptor that has promised this ballot never accepts a lower one. So it has not accepted
+        the value, unless it says so or may have forgotten it.
+        """
+        others = {name for name, said in self._promises.items() if said.value != value}
+        may_have_accepted = self.acceptor_names - (others - self._forgot)
+        # One of two members can decide alone, and each set of founders decides on its own cluster
+        # (`acceptors`).
+        alone = len(self.acceptor_names) <= 2 or self.version == 1
+        return len(may_have_accepted) >= (1 if alone else self.needed)
+
+
+def acceptors(layout: Layout, value: Layout, proposer: str) -> tuple[frozenset[str], int]:
+    """Return the members that decide the layout after `layout`, and how many votes it takes.
+
+    The first member of each host votes, and a majority of them is needed. The first layout is
+    decided by its own members.
+
+    In a ring of two, either host can remove the other alone, because its operator says that the
+    other will not come back. But a host that leaves needs the vote of the other. Otherwise both
+    could leave at once, each by a layout of its own.
+    """
+    ring = layout if layout.version else value
+    names = frozenset(ring.hosts)
+    left = names & {m.name for m in value.next_members}
+    # The proposer removes the only other host.
+    if len(names) == 2 and left == {host_of(proposer)}:
+        names = left
+    return names, len(names) // 2 + 1
+
+
+def decided_alone(name: str, layout: Layout, vote: AcceptorState) -> Layout | None:
+    """Return the layout after `layout` if the vote of member `name` was enough to decide it."""
+    value = vote.value
+    if value is None or value.version != layout.version + 1:
+        return None
+    names, _ = acceptors(layout, value, vote.accepted[1])
+    return value if names == {name} else None
+
+
+def given_up(
+    value: Layout, names: Iterable[str], is_there: Callable[[str], bool]
+) -> frozenset[str]:
+    """Return the acceptors that are down and that `value` removes from the ring."""
+    return frozenset([name for name in names if name in value.removed and not is_there(name)])
+
+
+def next_ballot(name: str, seen: Iterable[Ballot]) -> Ballot:
+    """Return a ballot of this proposer that is higher than all that it has seen."""
+    return (max([0, *(ballot[0] for ballot in seen)]) + 1, name)

@@ -1,0 +1,129 @@
+"""Rank the nodes for each partition by rendezvous hashing (Thaler and Ravishankar, 1998).
+
+A node's score for a partition is E / rate. E is an exponentially distributed number that is derived
+from a hash of the node's name. Lower scores come first. A node with twice the rate is first twice
+as often. If a node joins or leaves, the others keep their order unless their rates change.
+
+Two things differ from the textbook:
+
+- A node's hashes only put the partitions in an order. Its r-th partition gets the mean of the r-th
+  lowest of Q exponential numbers (Rényi, 1953). So all nodes use the same numbers in different
+  orders, which nearly halves the deviation of the loads.
+- The logarithm is computed here, because the last digit of a library's logarithm differs between
+  machines.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+from array import array
+from bisect import bisect_left
+from collections.abc import Sequence
+from itertools import compress
+from math import frexp, inf
+from typing import NamedTuple
+
+from dynamo.kernel.ring.capacity import ZoneSpread
+
+LN_2 = 0.6931471805599453
+"""Natural logarithm of 2."""
+
+_ALMOST_ONE = 1 - 1e-9
+
+Scored = tuple[float, int]
+"""Score and node number."""
+
+
+class Rate(NamedTuple):
+    """The strength with which a node is drawn to partitions."""
+
+    sure: bool
+    """True if each partition needs this node, or a node of its zone. It then comes before all
+    others."""
+
+    rate: float
+    """Nodes with a higher rate come first more often."""
+
+
+def rates(wanted: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
+    """Return the rates at which nodes end up with about `wanted` copies each.
+
+    A node that should hold a part p of all partitions gets the rate -ln(1 - p). It is then among
+    the first few of a walk with a probability close to p.
+
+    A zone's load has no influence on the rates of its nodes. Otherwise a node that joins a zone
+    would also move partitions to its neighbours there.
+    """
+    parts = [share / partitions for share in wanted]
+    of_zones = [0.0] * len(spread.sizes)
+    for zone, part in zip(spread.zone_of, parts, strict=True):
+        of_zones[zone] += part
+    result: list[Rate] = []
+    for zone, part in zip(spread.zone_of, parts, strict=True):
+        zone_sure = spread.high[zone] == 1 and of_zones[zone] >= _ALMOST_ONE
+        if zone_sure or part >= _ALMOST_ONE:
+            result.append(Rate(True, part))
+        else:
+            result.append(Rate(False, minus_ln(1 - part)))
+    return result
+
+
+def minus_ln(x: float) -> float:
+    """Return -ln(x) for 0 < x <= 1, with the same digits on every machine."""
+    mantissa, exponent = frexp(x)
+    ratio = (1 - mantissa) / (1 + mantissa)
+    square = ratio * ratio
+    total = 0.0
+    for odd in range(61, 0, -2):
+        total = total * square + 1 / odd
+    return 2 * ratio * total - exponent * LN_2
+
+
+def rank_nodes(
+    names: Sequence[str], node_rates: Sequence[Rate], partitions: int, limit: float
+) -> list[list[Scored]]:
+    """Return the walk of each partition, which is its nodes by rising score.
+
+    Nodes whose E / rate is above `limit` are left out.
+    """
+    result: list[list[Scored]] = [[] for _ in range(partitions)]
+    # Mean values of the lowest, second lowest and further ones of Q exponential numbers.
+    exponential = [0.0]
+    for rank in range(partitions):
+        exponential.append(exponential[-1] + 1 / (partitions - rank))
+    for node, (name, (sure, rate)) in enumerate(zip(names, node_rates, strict=True)):
+        row = array(
+            "I", hashlib.shake_128(b"dynamo ring 1:" + name.encode()).digest(4 * partitions)
+        )
+        if sys.byteorder == "big":
+            row.byteswap()
+        count = partitions
+        if limit < inf:
+            count = min(partitions, bisect_left(exponential, limit * rate) + 1)
+        for rank, partition in enumerate(_lowest(row, count)):
+            # All nodes share these steps. The low bits of the hash break ties within a step.
+            low = exponential[rank]
+            step = (exponential[rank + 1] - low) * (row[partition] & 0xFFFF) / 65536
+            score = (low + step) / rate
+            # Negative scores put nodes that each partition needs before all others.
+            result[partition].append((-1 / (1 + score) if sure else score, node))
+    for walk in result:
+        walk.sort()
+    return result
+
+
+def _lowest(row: array[int], count: int) -> list[int]:
+    """Return the positions of the `count` lowest numbers in a row of hashes, lowest first."""
+    size = len(row)
+    # Sorting all hashes takes long. So sort only those below a bound, which is raised if needed.
+    part = count / size
+    found: list[int] = []
+    while len(found) < count:
+        part = part * 1.1 + 16 / size
+        if part >= 1:
+            found = list(range(size))
+        else:
+            found = list(compress(range(size), map(int(part * 2**32).__gt__, row)))
+    found.sort(key=row.__getitem__)
+    return found[:count]

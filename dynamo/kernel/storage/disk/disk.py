@@ -1,0 +1,190 @@
+"""A node's disk: the ordered store, the chunks, and the threads that may block on them.
+
+`LocalDisk` is the disk of a real node. The simulator hands its nodes another implementation of
+`Disk`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Protocol
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.python.failure import Failure
+
+from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
+from dynamo.kernel.storage.disk.engine import Engine, Transaction
+from dynamo.kernel.storage.disk.files import disk_space, make_private_folder
+from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.label import ChunkLabel, Labeller
+from dynamo.kernel.storage.disk.lmdb import AddressesUsedUp, LmdbEngine
+from dynamo.kernel.storage.disk.preloader import Preloader
+from dynamo.kernel.storage.disk.set_aside import find_set_aside
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.runtime.worker_threads import Run, WorkerThreads
+
+PROBE_BYTES = 1024 * 1024
+"""The size of a chunk. A disk without room for one counts as full."""
+
+RESERVE_BYTES = 64 * 1024 * 1024
+"""Free space that only deletes may use. Without it a full disk could not be cleaned up."""
+
+HELD_BYTES = 16 * 1024 * 1024
+"""Room that the store holds for the same purpose, in case another program takes the free space."""
+
+CHUNK_THREADS = 3
+READ_THREADS = 8
+"""Reads of the store that a slow disk gets at a time, so that it can order them."""
+
+
+class Disk(Protocol):
+    """An opened data directory that nobody else uses."""
+
+    @property
+    def engine(self) -> Engine: ...
+
+    @property
+    def chunks(self) -> Chunks: ...
+
+    @property
+    def run(self) -> Run:
+        """Runs blocking calls on the engine, strictly one after another."""
+
+    @property
+    def preloader(self) -> Preloader:
+        """Reads from the engine in other threads while the disk is slow."""
+
+    @property
+    def health(self) -> DiskHealth:
+        """The recent faults of the disk, and its free space."""
+
+    def check(self) -> Deferred[None]:
+        """Check that the disk is there and can be written, and report the result to `health`.
+
+        The Deferred never fails. If the disk hangs, it does not fire.
+        """
+
+    def stop_reading(self) -> Deferred[None]:
+        """End the threads of `preloader`. Wait for this before you close the engine."""
+
+    def stop(self) -> Deferred[None]:
+        """End the threads after their last calls. Close the engine before you call this."""
+
+
+OpenDisk = Callable[[], Disk]
+"""Opens a node's disk when the node starts. Raises `StorageFault`."""
+
+
+@frees_space
+def _probe(txn: Transaction) -> None:
+    """Make a commit write to the disk, and leave all rows as they are."""
+    txn.put("meta", b"probe", b"")
+    txn.delete("meta", b"probe")
+
+
+class LocalDisk:
+    """The data directory `where`, with LMDB in `store` and chunk files in `chunks`.
+
+    `on_damage` is that of `LmdbEngine`.
+    """
+
+    def __init__(
+        self,
+        where: str | os.PathLike[str],
+        reactor: Any,
+        on_damage: Callable[[str], object] = lambda why: None,
+    ) -> None:
+        self._where = os.fspath(where)
+        make_private_folder(self._where)
+        self._writer = WorkerThreads(reactor)
+        self._chunk_threads = WorkerThreads(reactor, "chunks", CHUNK_THREADS)
+        self._readers = WorkerThreads(reactor, "reader", READ_THREADS)
+        self.engine = LmdbEngine(
+            os.path.join(where, "store"),
+            reserve_bytes=RESERVE_BYTES,
+            held_bytes=HELD_BYTES,
+            on_damage=on_damage,
+        )
+        self._seconds = reactor.seconds
+        self.health = DiskHealth(reactor.seconds)
+        self.run: Run = self.health.watch("store", self._writer.run)
+        self.preloader = Preloader(self._readers.run)
+        self.health.space = self._space()
+        self.health.set_aside = find_set_aside(self._where)
+        self._labeller: Labeller | None = None
+        self._restored = 0
+        self.chunks = FileChunks(
+            os.path.join(where, "chunks"),
+            self.health.watch("chunks", self._chunk_threads.run),
+            reserve_bytes=RESERVE_BYTES,
+        )
+
+    def keep_label(self, present: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
+        """Write the label that `present` returns now, with each check, and at the stop."""
+        self._labeller = Labeller(Path(self._where), present)
+        self._labeller.write()
+
+    def check(self) -> Deferred[None]:
+        since = self._seconds()
+        # The writer's thread looks after the store. The rest must not hold up commits.
+        checked = self._writer.run(self._check_store)
+        checked.addBoth(lambda fault: self._chunk_threads.run(partial(self._check, fault)))
+        return checked.addCallbacks(self._checked, self._check_failed, (since,))
+
+    def _check_store(self) -> None:
+        self.engine.check()
+        self.engine.maintain()
+        if self.health.has_fault("store"):
+            sole_outcome(self.engine.commit([_probe]))
+
+    def _space(self) -> DiskSpace:
+        """Return the space of the fuller disk, if the store and the chunks have one each."""
+        paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
+        spaces = [disk_space(path) for path in paths if os.path.isdir(path)]
+        return min(spaces or [disk_space(self._where)], key=lambda space: space.free)
+
+    def _write_label(self) -> None:
+        if self._labeller is not None:
+            with suppress(StorageFault, OSError):
+                self.chunks.folders.check()
+                self._labeller.write()
+
+    def _check(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
+        if self.chunks.folders.restored > self._restored:
+            self._restored, self.chunks.is_doubted = self.chunks.folders.restored, True
+        self._write_label()
+        self.health.set_aside = find_set_aside(self._where)
+        if store_fault is not None:
+            store_fault.raiseException()
+        # On a full disk the next check fails, and people want to see how full it is.
+        self.health.space = space = self._space()
+        # With a quota, the free space of the disk does not tell if a chunk fits.
+        self.chunks.check(PROBE_BYTES if self.health.full else 1)
+        if space.free < RESERVE_BYTES + PROBE_BYTES:
+            raise StorageFull
+        return space, self.chunks.folders.restored
+
+    def _checked(self, found: tuple[DiskSpace, int], since: float) -> None:
+        self.health.limit = ""
+        self.health.note_working("store", since)
+        self.health.note_room(*found, since)
+
+    def _check_failed(self, failure: Failure) -> None:
+        fault = failure.value
+        self.health.limit = str(fault) if isinstance(fault, AddressesUsedUp) else ""
+        if not isinstance(fault, StorageFault):
+            fault = StorageFault(f"The data directory {self._where} cannot be used: {fault}")
+        self.health.note("check", fault)
+
+    def stop_reading(self) -> Deferred[None]:
+        return self._readers.stop()
+
+    def stop(self) -> Deferred[None]:
+        stopped = gatherResults([self._chunk_threads.stop(), self._writer.stop()])
+        return stopped.addCallback(lambda _: self._write_label())

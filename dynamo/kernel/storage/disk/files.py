@@ -1,0 +1,232 @@
+"""Durable writes, free space, and a lock on a directory.
+
+A file has to be synced to make its bytes durable, and its directory to make its name durable.
+Neither implies the other (Pillai et al., "All file systems are not created equal", 2014).
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import fcntl
+import mmap
+import os
+import stat
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+
+from dynamo.errors import StorageFault
+from dynamo.kernel.wire.node_info import DiskSpace
+
+BLOCK_BYTES = 4096
+SCRATCH_BYTES = 1 << 20
+"""The size of a thread's buffer for direct writes."""
+
+DIRECT_BYTES_MIN = 128 << 10
+"""Below this size a write through the page cache is cheaper than a direct one."""
+
+O_DIRECT: int = getattr(os, "O_DIRECT", 0)
+IN_PLACE = (0xEF53, 0x58465342, 0x01021994)
+"""The numbers by which Linux names ext4, XFS and tmpfs. They change a file where it lies."""
+
+_BAD_SECTOR_NAMES = ("EIO", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN", "EINTEGRITY")
+BAD_SECTOR = tuple(getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name))
+"""The codes of file systems for bytes that they cannot read. No system has all of them."""
+
+_KEEP_SIZE = 1
+_local = threading.local()
+_system = ctypes.CDLL(None, use_errno=True)
+
+
+def is_full(code: int | None) -> bool:
+    """Return True if this `errno` says that the disk, a quota or the file is full."""
+    return code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def remedy(code: int | None) -> str:
+    """Return what an operator can do if a file cannot be written. `code` is the `errno`."""
+    if is_full(code):
+        return "make room on its disk"
+    if code == errno.EROFS:
+        return "look in the system's log why its disk is read-only, and mount it for writing"
+    if code in (errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENOENT, errno.ELOOP):
+        return "see that its disk is mounted, and that no other file or link is in the way"
+    if code in (errno.EACCES, errno.EPERM, None):
+        return "give it to the user of this node"
+    return "look for errors of its disk in the system's log"
+
+
+def writes_in_place(path: str) -> bool:
+    """Return True if this file system is known to need no room for changing a part of a file."""
+    if sys.platform != "linux":
+        return False
+    found = (ctypes.c_long * 32)()  # A `struct statfs`, which begins with the type.
+    return _system.statfs(os.fsencode(path), found) == 0 and found[0] in IN_PLACE
+
+
+def allocate_behind(path: str, start: int, size: int) -> bool:
+    """Allocate room for a file on Linux, and leave its size as it is.
+
+    Return False if the file system cannot do that.
+    """
+    allocate = getattr(_system, "fallocate64", None) or _system.fallocate
+    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        failed = allocate(handle, _KEEP_SIZE, ctypes.c_int64(start), ctypes.c_int64(size))
+        return not failed or ctypes.get_errno() != errno.EOPNOTSUPP
+    finally:
+        os.close(handle)
+
+
+def bytes_free(path: str) -> int:
+    """Return how many bytes an unprivileged process can still write to this file system."""
+    disk = os.statvfs(path)
+    return disk.f_bavail * disk.f_frsize
+
+
+def disk_space(path: str) -> DiskSpace:
+    """Return the size of this file system, and how much an unprivileged process can still use."""
+    disk = os.statvfs(path)
+    size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+    return DiskSpace(size, free, _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}")
+
+
+@cache
+def _boot_id() -> str:
+    """Return a text that all processes of this machine share, also in containers, or ""."""
+    with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as file:
+        return file.read(13).replace("-", "")
+    return ""
+
+
+def make_private_folder(path: str) -> None:
+    """Make a folder that only its owner can enter. If it exists, take away the rights of strangers.
+
+    The rights of its group stay, because an operator may have given them.
+    """
+    os.makedirs(os.path.dirname(os.path.abspath(path)), exist_ok=True)
+    with suppress(FileExistsError):
+        os.mkdir(path, 0o700)
+    mode = stat.S_IMODE(os.stat(path).st_mode)
+    if mode & stat.S_IRWXO:
+        with suppress(PermissionError):  # Another user may own the folder.
+            os.chmod(path, mode & ~stat.S_IRWXO)
+
+
+def sync_directory(path: str) -> None:
+    """Make the names in a directory durable."""
+    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(handle)
+    finally:
+        os.close(handle)
+
+
+def write_durably(path: str, data: bytes) -> None:
+    """Write a file, or replace its bytes. Return when they are on disk.
+
+    Large files bypass the page cache (O_DIRECT). Copying them there costs several times as much as
+    the write, and displaces files that are read. If the file system does not support this, the
+    cache is used.
+    """
+    if len(data) >= DIRECT_BYTES_MIN and O_DIRECT:
+        try:
+            _write(path, data, _fill_direct, O_DIRECT)
+            return
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+    _write(path, data, _fill, 0)
+
+
+def _write(path: str, data: bytes, fill: Callable[[int, bytes], None], flags: int) -> None:
+    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | flags, 0o600)
+    try:
+        fill(handle, data)
+        os.fsync(handle)
+    finally:
+        os.close(handle)
+
+
+def _fill(handle: int, data: bytes) -> None:
+    left = memoryview(data)
+    while left:
+        left = left[os.write(handle, left) :]
+
+
+def _fill_direct(handle: int, data: bytes) -> None:
+    """Write whole blocks from aligned memory, then cut the file to its length."""
+    scratch = _scratch()
+    for start in range(0, len(data), SCRATCH_BYTES):
+        size = min(SCRATCH_BYTES, len(data) - start)
+        scratch[:size] = data[start : start + size]
+        done, end = 0, -(-size // BLOCK_BYTES) * BLOCK_BYTES
+        while done < end:
+            # A disk that gets full cuts a write short at the end of a block. The next write then
+            # raises the error.
+            done += os.write(handle, scratch[done:end])
+    os.ftruncate(handle, len(data))
+
+
+def _scratch() -> memoryview:
+    """Return this thread's buffer for direct writes, a memory map because that is aligned."""
+    scratch: memoryview | None = getattr(_local, "scratch", None)
+    if scratch is None:
+        scratch = _local.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
+    return scratch
+
+
+class DirectoryLock:
+    """A lock that makes this process the only owner of a directory.
+
+    The kernel releases it when the process ends. Both `owner.lock` and the directory itself are
+    locked. A clean-up job may remove the file, and a second process would then create and lock a
+    new one.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._handles = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
+        file = os.path.join(path, "owner.lock")
+        try:
+            self._lock_directory_itself()
+            self._lock_file(file)
+        except OSError as error:
+            self.close()
+            if not isinstance(error, BlockingIOError):
+                raise
+            owner = "unknown"
+            with suppress(OSError), open(file, "rb") as text:
+                owner = text.read(20).decode("ascii", "replace").strip() or owner
+            raise StorageFault(
+                f"The data directory {path} is in use by another process (pid {owner})."
+            ) from error
+
+    def close(self) -> None:
+        """Release the directory."""
+        while self._handles:
+            os.close(self._handles.pop())
+
+    def _lock_file(self, path: str) -> None:
+        try:
+            handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        except OSError as error:
+            if is_full(error.errno) or error.errno == errno.EISDIR:
+                return  # The lock on the directory has to do.
+            raise
+        self._handles.append(handle)
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        # The pid is only for the error message. A full disk must not stop a node's start.
+        with suppress(OSError):
+            os.ftruncate(handle, 0)
+            os.pwrite(handle, str(os.getpid()).encode(), 0)
+
+    def _lock_directory_itself(self) -> None:
+        try:
+            fcntl.flock(self._handles[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise
+        except OSError:
+            pass  # Some network file systems lock files only.

@@ -1,0 +1,236 @@
+"""Group commit: many writers share the price of one sync.
+
+While one commit is on its way to the disk, new jobs gather for the next one.
+
+- Jobs are committed in the order in which they were submitted.
+- A submitter gets the result of its own job, after that is durable.
+- At most `queue_max` jobs wait. Further ones fail with `Overloaded`.
+- If a submitter cancels its Deferred, the job is committed all the same, because it may be on disk
+  already. Its `settle` function still runs, so that the node's memory agrees with its disk.
+
+After DeWitt et al., "Implementation techniques for main memory database systems" (1984), §5.2.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.python.failure import Failure
+
+from dynamo.errors import NotReady, Overloaded
+from dynamo.kernel.storage.disk.engine import Engine, Job
+from dynamo.runtime.worker_threads import Run
+
+GATHER_EACH_S = 0.0002
+"""Seconds that the next commit waits for more jobs, for each write in the last commit. Waiting pays
+because a commit costs far more than a write in it. A single writer does not wait."""
+
+GATHER_MAX_S = 0.005
+"""The longest such wait, in seconds."""
+
+GATHER_JOBS = 20
+"""After that wait, a commit with fewer jobs waits on while each turn of the reactor adds one."""
+
+CallLater = Callable[[float, Callable[[], None]], object]
+"""Calls a function after so many seconds."""
+
+CallSoon = Callable[[Callable[[], None]], object]
+"""Calls a function when the present turn of the reactor is over."""
+
+Settle = Callable[[Any], Any]
+"""Receives the result of a durable job, and returns what its submitter gets."""
+
+Answer = tuple[Deferred[Any], Settle | None]
+"""The Deferred of a submitter, and its `settle` function."""
+
+
+class GroupCommitter:
+    """The only writer of an `Engine`.
+
+    `run` runs a blocking call in another thread, one at a time. One commit has at most `jobs_max`
+    jobs. `on_commit` is called with the number of jobs after each commit.
+
+    With `call_soon` an idle committer waits for the rest of the reactor's turn before it starts.
+    With `call_later` it waits a moment after a commit of several writes, because more are likely to
+    follow.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        run: Run,
+        *,
+        jobs_max: int = 1024,
+        queue_max: int = 20000,
+        on_commit: Callable[[int], object] | None = None,
+        call_soon: CallSoon | None = None,
+        call_later: CallLater | None = None,
+    ) -> None:
+        self._engine = engine
+        self._run = run
+        self._jobs_max = jobs_max
+        self._queue_max = queue_max
+        self._on_commit = on_commit
+        self._call_soon = call_soon
+        self._call_later = call_later
+        self.commits = 0
+        """The number of commits so far."""
+        self.last_job: Job | None = None
+        """A job that is added at the end of each commit. Nobody gets its result."""
+        self._gathering = False
+        self._queue: deque[tuple[Job, Answer, int]] = deque()
+        self._outcomes: deque[tuple[Answer, Any]] = deque()
+        self._soon = False
+        self._pumping = False
+        self._committing = False
+        self._delivering = False
+        self._closing = False
+        self._closed = False
+        self._close_waiters: list[Deferred[None]] = []
+        self._pausing: list[Deferred[None]] = []
+
+    def __len__(self) -> int:
+        """Return the number of jobs that wait for the next commit."""
+        return len(self._queue)
+
+    @property
+    def is_closing(self) -> bool:
+        """True if no more jobs are accepted."""
+        return self._closing
+
+    @property
+    def is_idle(self) -> bool:
+        """True if every job has ended."""
+        return not (self._queue or self._committing or self._outcomes)
+
+    @property
+    def is_overflowing(self) -> bool:
+        """True if more jobs wait than one commit can take."""
+        return len(self._queue) > self._jobs_max
+
+    def submit(self, job: Job, settle: Settle | None = None, writes: int = 1) -> Deferred[Any]:
+        """Commit a job. The Deferred fires with its result when that is durable, or fails with its
+        exception.
+
+        `settle` gets the result first, in the order of the jobs, even if the Deferred was
+        cancelled. It must not raise. `writes` is the number of client writes that the job stands
+        for.
+        """
+        if self._closing:
+            return fail(NotReady("This node is stopping."))
+        if len(self._queue) >= self._queue_max:
+            return fail(Overloaded("commit queue"))
+        answer: Deferred[Any] = Deferred()
+        self._queue.append((job, (answer, settle), writes))
+        if self._call_soon is None:
+            self._pump()
+        elif not (self._soon or self._busy()):
+            self._soon = True
+            self._call_soon(self._pump)
+        return answer
+
+    def pause(self) -> Deferred[None]:
+        """Return a Deferred that fires between two commits, or at once if none is running.
+
+        Coordinators that must ask other nodes before they submit a job wait for it. They then ask
+        at the same time, and their jobs share a commit.
+        """
+        if not self._committing:
+            return succeed(None)
+        waiter: Deferred[None] = Deferred()
+        self._pausing.append(waiter)
+        return waiter
+
+    def close(self) -> Deferred[None]:
+        """Accept no more jobs, commit those that wait, and close the engine."""
+        waiter: Deferred[None] = Deferred()
+        self._close_waiters.append(waiter)
+        if self._closed:
+            self._tell_closed(None)
+        elif not self._closing:
+            self._closing = True
+            self._pump()
+        return waiter
+
+    def _busy(self) -> bool:
+        """Return True if the next commit cannot start now. `_pump` is then called again later."""
+        return self._pumping or self._committing or self._delivering or self._gathering
+
+    def _pump(self) -> None:
+        """Start the next commit, if possible."""
+        self._soon = False
+        if not (self._queue or self._closing) or self._busy():
+            return
+        self._pumping = True
+        while self._queue and not self._committing:
+            self._begin()
+        self._pumping = False
+        if self._closing and not self._committing and not self._closed:
+            self._closed = True
+            self._run(self._engine.close).addBoth(self._tell_closed)
+
+    def _begin(self) -> None:
+        self._committing = True
+        jobs: list[Job] = []
+        answers, writes = [], 0
+        while self._queue and len(jobs) < self._jobs_max:
+            job, answer, its_writes = self._queue.popleft()
+            jobs.append(job)
+            answers.append(answer)
+            writes += its_writes
+        if self.last_job is not None:
+            jobs.append(self.last_job)
+        ends = (answers, writes)
+        self._run(lambda: self._engine.commit(jobs)).addCallbacks(
+            self._committed, self._failed, callbackArgs=ends, errbackArgs=ends
+        )
+
+    def _committed(self, outcomes: list[Any], answers: list[Answer], writes: int) -> None:
+        self._committing = False
+        self.commits += 1
+        self._outcomes.extend(zip(answers, outcomes, strict=False))
+        if writes > 1 and self._call_later is not None and not self._closing:
+            self._gathering = True
+            wait = min(GATHER_EACH_S * writes, GATHER_MAX_S)
+            self._call_later(wait, self._gathered)
+        pausing, self._pausing = self._pausing, []
+        for waiter in pausing:
+            waiter.callback(None)
+        # Start the next commit before the answers go out, so that the disk is busy meanwhile.
+        self._pump()
+        self._deliver()
+        if self._on_commit is not None:
+            self._on_commit(len(answers))
+
+    def _gathered(self, jobs_before: int = 0) -> None:
+        if self._call_soon is not None and jobs_before < len(self._queue) < GATHER_JOBS:
+            self._call_soon(partial(self._gathered, len(self._queue)))
+            return
+        self._gathering = False
+        self._pump()
+
+    def _failed(self, failure: Failure, answers: list[Answer], writes: int) -> None:
+        self._committed([failure.value] * len(answers), answers, writes)
+
+    def _deliver(self) -> None:
+        """Give the submitters their results. Jobs that they submit in reply share a commit."""
+        if self._delivering:
+            return
+        self._delivering = True
+        while self._outcomes:
+            (answer, settle), outcome = self._outcomes.popleft()
+            if isinstance(outcome, BaseException):
+                answer.errback(Failure(outcome))
+            else:
+                answer.callback(outcome if settle is None else settle(outcome))
+        self._delivering = False
+        self._pump()
+
+    def _tell_closed(self, result: Any) -> None:
+        waiters, self._close_waiters = self._close_waiters, []
+        for waiter in waiters:
+            waiter.callback(result)

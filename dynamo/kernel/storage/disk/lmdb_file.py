@@ -1,0 +1,292 @@
+"""Reads LMDB's file without LMDB, and trusts none of its bytes.
+
+LMDB maps its file into memory and follows the numbers that it finds there. If the file is too
+short, has garbage or lies on a bad sector, the system kills the process. `LmdbFile` reads each page
+with `pread` and checks it first. So it can tell if LMDB may open the file, and what is left of it.
+
+The layout is that of `MDB_meta`, `MDB_db`, `MDB_page` and `MDB_node` in LMDB 0.9 with 64 bits.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import struct
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import NamedTuple
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.storage.disk.files import BAD_SECTOR
+from dynamo.kernel.storage.disk.lmdb_pages import IS_LONG, NODE_HEAD, PAGE_HEAD, TREE
+
+MAGIC = 0xBEEFC0DE
+VERSION = 1
+PAGE_SIZES = (mmap.PAGESIZE, 4096, 8192, 16384, 32768)
+BRANCH, LEAF, OVERFLOW, HEAD = 1, 2, 4, 8
+"""The kinds of pages."""
+
+IS_TABLE = 2
+"""The flag of a node whose value describes a table."""
+
+HAS_NUMBER_KEYS = 8
+"""The flag of the tree of unused pages."""
+
+DEPTH_MAX = 32
+_AHEAD = 4 << 20
+
+_PAGE = struct.Struct("=QHHHH")
+_OVERFLOW = struct.Struct("=QHHI")
+_NODE = struct.Struct("=IHH")
+_HEAD = struct.Struct("=IIQQ48s48sQQ")
+_NUMBER = struct.Struct("=Q")
+
+
+class Head(NamedTuple):
+    """A page that describes a commit. The file begins with two of them."""
+
+    commit: int
+    page_bytes: int
+    pages: int
+    catalog: bytes
+    """The tree that has a row for each table."""
+
+    free: bytes
+    """The tree that lists the unused pages."""
+
+
+class Gap(NamedTuple):
+    """The row keys from `start` up to `stop` of a table, which cannot be read. None is no end."""
+
+    start: bytes
+    stop: bytes | None
+    why: str
+
+    def has(self, key: bytes) -> bool:
+        """Return True if a row key lies in the gap."""
+        return self.start <= key and (self.stop is None or key < self.stop)
+
+
+class _Node(NamedTuple):
+    key: bytes
+    flags: int
+    size: int
+    """The size of the value. In a branch, the number of the child's page."""
+
+    value: bytes
+
+
+class LmdbFile:
+    """The file `path`, which no process may be writing. Raises `OSError` if it cannot be opened."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self.size = os.fstat(self._handle).st_size
+        self.is_foreign = _NUMBER.size != struct.calcsize("P")
+        """True if another kind of LMDB has written the file, so that nothing can be checked."""
+        first = self._head(0, 0)
+        sizes = (first.page_bytes,) if first else PAGE_SIZES
+        second = next(filter(None, (self._head(1, size) for size in sizes)), None)
+        self.heads = sorted(filter(None, (first, second)), reverse=True)
+        """The heads that can be read, the latest first."""
+        self.is_foreign = self.is_foreign and not self.heads
+        self.page_bytes = self.heads[0].page_bytes if self.heads else self._guess_page_bytes()
+        self._used = bytearray(self.size // self.page_bytes)
+        """For each page, 1 if `rows` has found it in a tree."""
+        self._pages = min(len(self._used), self.heads[0].pages) if self.heads else len(self._used)
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._handle)
+
+    def rows(self, tree: bytes, gaps: list[Gap]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows of a tree that can be read, in order. Add the others to `gaps`.
+
+        Call this once for each tree, because a page that is found twice counts as damaged.
+        """
+        pad, flags, depth, _, _, _, count, root = TREE.unpack(tree)
+        known, found = len(gaps), 0
+        # The keys of the tree of unused pages are numbers in the machine's order.
+        is_sorted = not any(tree is head.free for head in self.heads)
+        if (
+            depth > DEPTH_MAX
+            or (not depth and root != (1 << 64) - 1)
+            or (is_sorted and (flags or pad))
+        ):
+            gaps.append(Gap(b"", None, "the description of a table is garbage"))
+        elif depth:
+            for row in self._walk(root, depth, Gap(b"", None, ""), gaps, is_sorted=is_sorted):
+                found += 1
+                yield row
+        if found != count and len(gaps) == known:
+            gaps.append(Gap(b"", None, f"a table has {found} rows and should have {count}"))
+
+    def check_free_pages(self, head: Head) -> None:
+        """Raise `Corrupt` if the list of unused pages is damaged. Read all other trees before."""
+        gaps: list[Gap] = []
+        lists = [value for _, value in self.rows(head.free, gaps)]
+        if gaps:
+            raise Corrupt(gaps[0].why)
+        beyond: set[int] = set()
+        for value in lists:
+            numbers = memoryview(value[: len(value) // 8 * 8]).cast("Q")
+            if not numbers or numbers[0] >= len(numbers):
+                raise Corrupt("the list of unused pages is garbage")
+            for number in numbers[1 : numbers[0] + 1]:
+                if not 2 <= number < head.pages or self._used[number : number + 1] == b"\x01":
+                    raise Corrupt(f"page {number} is listed as unused by mistake")
+                if number < len(self._used):
+                    self._used[number] = 1
+                else:
+                    beyond.add(number)
+        if len(beyond) < head.pages - len(self._used):
+            raise Corrupt("pages are missing at its end")
+
+    def stray_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows in all pages that `rows` has not reached.
+
+        These are pages below a damaged one, and unused pages with earlier states of any table.
+        """
+        for number in range(2, len(self._used)):
+            if self._used[number]:
+                continue
+            try:
+                nodes = self._nodes(number, LEAF)
+            except Corrupt:
+                continue
+            for node in nodes:
+                try:
+                    yield node.key, self._value(node)[0]
+                except Corrupt:
+                    continue
+
+    def _walk(
+        self, number: int, depth: int, span: Gap, gaps: list[Gap], *, is_sorted: bool
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows below a page, whose keys have to lie in `span`."""
+        try:
+            nodes = self._nodes(number, BRANCH if depth > 1 else LEAF)
+            # The first key of a branch means nothing.
+            keys = [node.key for node in nodes[depth > 1 :]]
+            if is_sorted and not _is_in_order(keys, span):
+                raise Corrupt(f"page {number} has rows that belong elsewhere")
+            self._use(number, 1)
+        except Corrupt as error:
+            gaps.append(span._replace(why=str(error)))
+            return
+        if depth > 1:
+            for node, start, stop in zip(
+                nodes, [span.start, *keys], [*keys, span.stop], strict=True
+            ):
+                below = Gap(start, stop, "")
+                yield from self._walk(node.size, depth - 1, below, gaps, is_sorted=is_sorted)
+            return
+        for node in nodes:
+            try:
+                value, first, count = self._value(node)
+                if count:
+                    self._use(first, count)
+            except Corrupt as error:
+                gaps.append(Gap(node.key, node.key + b"\x00", str(error)))
+            else:
+                yield node.key, value
+
+    def _use(self, first: int, count: int) -> None:
+        if first + count > self._pages or any(self._used[first : first + count]):
+            raise Corrupt(f"page {first} is in use by mistake")
+        self._used[first : first + count] = b"\x01" * count
+
+    def _nodes(self, number: int, kind: int) -> list[_Node]:
+        """Return the nodes of a branch or a leaf. Raises `Corrupt`."""
+        page = self._read(number, self.page_bytes)
+        garbage = Corrupt(f"page {number} has garbage")
+        own, _, flags, lower, upper = _PAGE.unpack_from(page)
+        if (
+            (own, flags) != (number, kind)
+            or not PAGE_HEAD < lower <= upper <= len(page)
+            or lower % 2
+        ):
+            raise garbage
+        nodes, taken = [], 0
+        for at in memoryview(page)[PAGE_HEAD:lower].cast("H"):
+            if not upper <= at <= len(page) - NODE_HEAD:
+                raise garbage
+            size, flags, key_bytes = _NODE.unpack_from(page, at)
+            start = end = at + NODE_HEAD + key_bytes
+            if kind == BRANCH:
+                size, flags = size | flags << 32, 0
+            else:
+                end += _NUMBER.size if flags == IS_LONG else size
+            if end > len(page) or flags not in (0, IS_LONG, IS_TABLE):
+                raise garbage
+            taken += end - at + (end - at) % 2
+            nodes.append(_Node(page[at + NODE_HEAD : start], flags, size, page[start:end]))
+        if taken != len(page) - upper:  # LMDB leaves no room between nodes.
+            raise garbage
+        return nodes
+
+    def _value(self, node: _Node) -> tuple[bytes, int, int]:
+        """Return the value of a node, the first of its own pages, and their number."""
+        if node.flags != IS_LONG:
+            return node.value, 0, 0
+        (first,) = _NUMBER.unpack(node.value)
+        own, _, flags, count = _OVERFLOW.unpack(self._read(first, PAGE_HEAD))
+        if (own, flags) != (first, OVERFLOW) or count * self.page_bytes < PAGE_HEAD + node.size:
+            raise Corrupt(f"page {first} has garbage")
+        return self._read(first, PAGE_HEAD + node.size)[PAGE_HEAD:], first, count
+
+    def _read(self, number: int, size: int) -> bytes:
+        """Return bytes from the start of a page on. Raises `Corrupt`."""
+        at = number * self.page_bytes
+        if at + size > self.size:
+            raise Corrupt(f"page {number} lies beyond the end of the file")
+        data = self._read_at(at, size)
+        if len(data) < size:
+            raise Corrupt(f"the disk cannot read page {number}")
+        return data
+
+    def _read_at(self, at: int, size: int) -> bytes:
+        """Return bytes of the file, or fewer if the disk cannot read them."""
+        for _ in range(2):
+            try:
+                return os.pread(self._handle, size, at)
+            except OSError as error:
+                if error.errno not in BAD_SECTOR:
+                    raise OSError(error.errno, error.strerror, self._path) from None
+            if hasattr(os, "posix_fadvise"):
+                # The system reads many pages at once, and one bad sector may fail them all.
+                os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_RANDOM)
+                os.posix_fadvise(
+                    self._handle, at // _AHEAD * _AHEAD, _AHEAD, os.POSIX_FADV_DONTNEED
+                )
+        return b""
+
+    def _head(self, number: int, page_bytes: int) -> Head | None:
+        data = self._read_at(number * page_bytes, PAGE_HEAD + _HEAD.size)
+        if len(data) < PAGE_HEAD + _HEAD.size:
+            return None
+        magic, version, _, _, free, catalog, last, commit = _HEAD.unpack_from(data, PAGE_HEAD)
+        # A later LMDB has longer page heads, and one with 32 bits has shorter ones.
+        if not number and MAGIC in struct.unpack_from("=12xI8xI", data):
+            self.is_foreign = True
+        size, flags, *_ = TREE.unpack(free)
+        is_head = (magic, version, _PAGE.unpack_from(data)[2]) == (MAGIC, VERSION, HEAD)
+        is_sound = size in PAGE_SIZES and page_bytes in (0, size) and 0 < last < 1 << 36
+        is_head = is_head and flags & 0xFF == HAS_NUMBER_KEYS
+        if not (is_head and is_sound and commit < 1 << 48 and (not commit or commit % 2 == number)):
+            return None
+        return Head(commit, size, last + 1, catalog, free)
+
+    def _guess_page_bytes(self) -> int:
+        """Return the size for which most of the first pages begin with their own number."""
+
+        def fits(size: int) -> int:
+            return sum(self._read_at(n * size, 8) == _NUMBER.pack(n) for n in range(2, 64))
+
+        return max(PAGE_SIZES, key=fits)
+
+
+def _is_in_order(keys: list[bytes], span: Gap) -> bool:
+    is_inside = not keys or (span.has(keys[0]) and span.has(keys[-1]))
+    return is_inside and all(first < second for first, second in pairwise(keys))

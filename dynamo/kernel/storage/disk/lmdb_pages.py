@@ -1,0 +1,198 @@
+"""Reads and keeps single pages of LMDB's file, without waiting for the disk.
+
+The store's file is mapped into memory. LMDB reads a page when it needs it, and the calling thread
+waits for the disk meanwhile. LMDB also asks the system not to read ahead, with `MADV_RANDOM`. Since
+version 6.3, Linux then takes all pages of the map for pages that are used only once. So it takes
+back pages of the index, which every read needs, as early as pages of bodies.
+
+`LmdbPages` does what LMDB cannot do: it finds out where a value lies without reading it, lets the
+system read a page in the background, and tells the system which pages are in use. Linux can do both
+in one call: a read with `RWF_NOWAIT` notes that a page was used, or begins to read it. On other
+systems the methods do nothing.
+
+The layout of the file is that of `MDB_page`, `MDB_node` and `MDB_db` in LMDB's `mdb.c`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+import struct
+import sys
+from bisect import bisect_right
+from contextlib import suppress
+
+from dynamo.kernel.storage.disk.engine import TouchedPages
+from dynamo.kernel.storage.disk.loaded_values import page_of
+from dynamo.kernel.storage.disk.quick_reads import CAN_READ_AT_ONCE, read_at_once
+
+PAGE_BYTES = mmap.PAGESIZE
+"""The size of the system's pages, which LMDB also uses for a new file."""
+
+AHEAD_BYTES = 64 * 1024
+"""The bytes that are read ahead in one go."""
+
+PAGE_HEAD = 16
+"""Bytes at the start of each page. The offsets of its nodes follow, with 2 bytes each."""
+
+NODE_HEAD = 8
+"""Bytes of a node before its key."""
+
+IS_LONG = 1
+"""The flag of a node whose value has pages of its own. The node has the number of the first."""
+
+TREE = struct.Struct("=IHHQQQQQ")
+"""What LMDB stores of each table. The third number is the depth of its tree, and the last one is
+the number of the root's page."""
+
+_UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
+"""The errors for a damaged page, and for a lack of addresses. LMDB reads the row later, and reports
+the damage."""
+
+
+class LmdbPages:
+    """The pages of LMDB's file `path`, which must have `PAGE_BYTES`.
+
+    The methods with a `tree` get the value that LMDB stores for a table, and must be called while a
+    transaction is open that shows this value. Only one thread at a time may call them.
+    """
+
+    def __init__(self, path: str) -> None:
+        # The file stays open, because the path may lead to another one later.
+        self._file = open(path, "rb")  # noqa: SIM115
+        self._can_touch = CAN_READ_AT_ONCE and sys.byteorder == "little"
+        self._byte = bytearray(1)
+        self._map: mmap.mmap | None = None
+        self._shorts = memoryview(b"").cast("H")
+        """The map as numbers of 2 bytes."""
+        if self._can_touch:
+            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
+
+    def close(self) -> None:
+        """Close the file. The map lasts until nobody needs it."""
+        self._file.close()
+
+    def touch(self, number: int, size: int = 1) -> bool:
+        """Note that `size` bytes from the start of a page on are in use.
+
+        Return True if they are in memory. Otherwise let the system read the first missing page,
+        without waiting.
+        """
+        if self._can_touch:
+            room = self._byte if size == 1 else bytearray(size)
+            try:
+                return read_at_once(self._file.fileno(), room, number * PAGE_BYTES) == size
+            except BlockingIOError:
+                return False
+            except OverflowError:
+                pass  # The number comes from a damaged page.
+            except OSError:
+                self._can_touch = False  # Some file systems and containers do not support this.
+        return True
+
+    def touch_leaves(self, tree: bytes, start: bytes, count: int) -> TouchedPages:
+        """Do the same for up to `count` leaves of a tree, from the row `start` on."""
+        if not self._can_touch:
+            return TouchedPages(b"", 0, 0)
+        _, _, depth, _, _, _, _, page = TREE.unpack(tree)
+        stop, numbers = b"", [page] if depth == 1 else []
+        for level in range(depth - 1, 0, -1):
+            try:
+                keys, children = self._branch(page)
+            except _UNUSABLE:
+                keys = []
+            if not keys:
+                return TouchedPages(b"", 0, 0)
+            first = max(bisect_right(keys, start) - 1, 0)
+            behind = first + (count if level == 1 else 1)
+            if behind < len(keys):
+                stop = keys[behind]
+            page, numbers = children[first], children[first:behind]
+        there = [number for number in numbers if self.touch(number)]
+        for number in there:
+            self.touch(number)  # Linux keeps a page for longer if it was used twice.
+        return TouchedPages(stop, len(numbers), len(numbers) - len(there))
+
+    def begin_read(self, tree: bytes, key: bytes) -> int:
+        """Let the system read a long value, without waiting for it.
+
+        Return the number of its last page, or 0 if the value is in memory, short or missing.
+        """
+        try:
+            number, size = self._find_long(tree, key) if self._can_touch else (0, 0)
+        except _UNUSABLE:
+            return 0
+        size += PAGE_HEAD
+        if not number:
+            return 0
+        if size <= PAGE_BYTES:  # This is the usual case, so it has to be quick.
+            return 0 if self.touch(number) else number
+        if self.touch(number, size):
+            return 0
+        self._read_behind(number * PAGE_BYTES, size)
+        return number + (size - 1) // PAGE_BYTES
+
+    def read_ahead(self, key: memoryview) -> None:
+        """Let the system read the pages after the one with this row key, without waiting for it.
+
+        The key must be in LMDB's map, and must have been read just now.
+        """
+        # Each page of the index begins with its number.
+        number = ctypes.c_size_t.from_address(page_of(key)).value
+        self._read_behind(number * PAGE_BYTES, AHEAD_BYTES)
+
+    def _read_behind(self, at: int, size: int) -> None:
+        """Let the system read this part of the file, without waiting for it."""
+        with suppress(*_UNUSABLE):
+            pages = self._mapped(at // PAGE_BYTES)
+            pages.madvise(mmap.MADV_WILLNEED, at, min(size, len(pages) - at))
+
+    def _mapped(self, number: int) -> mmap.mmap:
+        """Return a map of the file that contains this page."""
+        pages = self._map
+        if pages is None or number * PAGE_BYTES >= len(pages):
+            pages = mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ)
+            pages.madvise(mmap.MADV_RANDOM)
+            self._map, self._shorts = pages, memoryview(pages).cast("H")
+        return pages
+
+    def _branch(self, number: int) -> tuple[list[bytes], list[int]]:
+        """Return the first row key below each child of a page, and the numbers of the children."""
+        start = number * PAGE_BYTES
+        page = self._mapped(number)[start : start + PAGE_BYTES]
+        shorts = memoryview(page).cast("H")
+        keys, children = [], []
+        for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:
+            key = node + NODE_HEAD
+            keys.append(page[key : key + shorts[node // 2 + 3]])
+            children.append(int.from_bytes(page[node : node + 6], "little"))
+        return keys, children
+
+    def _find_long(self, tree: bytes, key: bytes) -> tuple[int, int]:
+        """Return the first page and the size of a value that has pages of its own, or (0, 0)."""
+        _, _, depth, _, _, _, _, number = TREE.unpack(tree)
+        node = end = 0
+        while depth:
+            depth -= 1
+            pages = self._mapped(number)
+            shorts, base = self._shorts, number * PAGE_BYTES
+            offsets = (base + PAGE_HEAD) // 2
+            # The first key of a branch counts as lower than all others. LMDB leaves it empty.
+            low, high = min(depth, 1), (shorts[base // 2 + 6] - PAGE_HEAD) // 2
+            while low < high:
+                middle = (low + high) // 2
+                start = base + shorts[offsets + middle] + NODE_HEAD
+                if pages[start : start + shorts[start // 2 - 1]] <= key:
+                    low = middle + 1
+                else:
+                    high = middle
+            if not low:
+                return 0, 0
+            node = base + shorts[offsets + low - 1]
+            end = node + NODE_HEAD + shorts[node // 2 + 3]
+            number = int.from_bytes(pages[node : node + 6], "little")
+        if pages[node + NODE_HEAD : end] != key or not shorts[node // 2 + 2] & IS_LONG:
+            return 0, 0
+        size = int.from_bytes(pages[node : node + 4], "little")
+        return int.from_bytes(pages[end : end + 8], "little"), size

@@ -1,0 +1,131 @@
+"""Reads and writes inside one LMDB transaction: the `View` and `Transaction` of `LmdbEngine`.
+
+Values are copied out of the memory map, so they stay valid after the transaction. LMDB's exceptions
+become a `StorageFault`. If LMDB refuses a write, the whole transaction counts as broken.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import lmdb
+
+from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.transaction import JournaledTransaction
+
+DAMAGE = (
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.InvalidError,
+    lmdb.CursorFullError,
+    lmdb.PageFullError,
+    lmdb.IncompatibleError,
+)
+"""The exceptions by which LMDB reports a corrupt file."""
+
+ReadFault = Callable[[lmdb.Error], StorageFault]
+"""Notes that a read has failed, and returns the fault that describes it."""
+
+
+class _LmdbReads:
+    """The read of one row, which views and transactions share."""
+
+    _txn: Any
+    _dbs: dict[str, Any]
+    _fault: ReadFault
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        """Return the value of `key`, or None."""
+        try:
+            value: bytes | None = self._txn.get(key, None, self._dbs[table])
+            return value
+        except lmdb.BadValsizeError:
+            return None  # The key is empty or too long, so it cannot have been stored.
+        except lmdb.Error as error:
+            raise self._fault(error) from error
+
+
+class LmdbView(_LmdbReads):
+    """A snapshot of the last commit. It is closed when its holder drops it."""
+
+    def __init__(self, txn: Any, dbs: dict[str, Any], born: int, fault: ReadFault) -> None:
+        self._txn = txn
+        self._dbs = dbs
+        self._fault = fault
+        self.born = born
+        """The number of commits when the view was opened."""
+        self.thread = threading.get_ident()
+
+    def scan(
+        self, table: str, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys in [start, stop) with their values, in byte order. None means no end."""
+        try:
+            cursor = self._txn.cursor(self._dbs[table])
+            if not cursor.set_range(start):
+                return
+            for item in cursor.iternext():
+                if stop is not None and item[0] >= stop:
+                    return
+                yield item
+        except lmdb.Error as error:
+            raise self._fault(error) from error
+
+    def keys(self, table: str, start: bytes) -> Iterator[bytes]:
+        """Yield the keys from `start` on in byte order, without their values.
+
+        LMDB still looks at the first page of each long value.
+        """
+        try:
+            cursor = self._txn.cursor(self._dbs[table])
+            if cursor.set_range(start):
+                yield from cursor.iternext(values=False)
+        except lmdb.Error as error:
+            raise self._fault(error) from error
+
+    def close(self) -> None:
+        """Close the view, even if its holder still has it."""
+        self._txn.abort()
+
+
+class LmdbTransaction(_LmdbReads, JournaledTransaction):
+    """The write transaction of one commit."""
+
+    def __init__(self, txn: Any, dbs: dict[str, Any], fault: ReadFault) -> None:
+        super().__init__()
+        self._txn = txn
+        self._dbs = dbs
+        self._fault = fault
+
+    def scan(
+        self, table: str, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield keys like `View.scan`. Writes meanwhile do not disturb it."""
+        try:
+            cursor = self._txn.cursor(self._dbs[table])
+            found = cursor.set_range(start)
+            while found:
+                key, value = cursor.item()
+                if stop is not None and key >= stop:
+                    return
+                yield key, value
+                # Search again, because a write may have moved or deleted the cursor's entry.
+                found = cursor.set_range(key)
+                if found and cursor.key() == key:
+                    found = cursor.next()
+        except lmdb.Error as error:
+            raise self._fault(error) from error
+
+    def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
+        try:
+            old: bytes | None
+            if value is None:
+                old = self._txn.pop(key, db=self._dbs[table])
+            else:
+                old = self._txn.replace(key, value, db=self._dbs[table])
+            return old
+        except lmdb.Error as error:
+            self.broken = error
+            raise

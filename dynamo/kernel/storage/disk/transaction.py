@@ -1,0 +1,139 @@
+"""Runs the jobs of one commit, in the same way for every engine.
+
+`JournaledTransaction` remembers what each write of the running job replaced. A job that fails is
+undone alone, inside the transaction, and the other jobs do not have to run again.
+
+- Any exception of a job becomes its outcome.
+- If the disk is full, the whole batch is undone. The jobs marked with `frees_space` are then run
+  again without the others, because deleting is the way to make room.
+- If the store itself fails, the whole commit fails, even if the job caught the exception.
+
+`dynamo.kernel.storage.disk.engine` describes the interface.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
+
+from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Job
+
+J = TypeVar("J", bound=Callable[..., Any])
+
+
+def frees_space(job: J) -> J:
+    """Mark a job that is tried even on a full disk.
+
+    It leaves less data there than before, or only replaces small rows without which nobody could
+    make room, such as a vote on a new member.
+    """
+    job.frees_space = True  # type: ignore[attr-defined]
+    return job
+
+
+def is_freeing(job: Job) -> bool:
+    """Return True if the job is marked with `frees_space`."""
+    return getattr(job, "frees_space", False) is True
+
+
+class JournaledTransaction(ABC):
+    """A transaction that can undo its last job. An engine adds how one key is read and replaced."""
+
+    def __init__(self) -> None:
+        self.changed = False
+        self.puts = 0
+        """Writes of this commit, from which the engine estimates how much the store will grow."""
+        self.put_bytes = 0
+        self.broken: Exception | None = None
+        """A failure of the store itself, which ends the commit."""
+        self.remembered: dict[str, Any] = {}
+        """Values that hold until table `meta` changes (`Transaction.remembered`)."""
+        self._replaced: list[tuple[str, bytes, bytes | None]] = []
+
+    @abstractmethod
+    def get(self, table: str, key: bytes) -> bytes | None: ...
+
+    @abstractmethod
+    def scan(
+        self, table: str, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]: ...
+
+    def keys(self, table: str, start: bytes) -> Iterator[bytes]:
+        """Yield the keys from `start` on in byte order, without reading their values."""
+        return (key for key, _ in self.scan(table, start))
+
+    @abstractmethod
+    def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
+        """Store the value, or delete the key if the value is None. Return the old value."""
+
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        """Store `value` under `key`, which has 1 to 511 bytes."""
+        length = len(key)
+        if not 0 < length <= KEY_BYTES_MAX:
+            raise ValueError(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {length}")
+        self._replaced.append((table, key, self._replace(table, key, value)))
+        if table == "meta":
+            self.remembered.clear()
+        self.changed = True
+        self.puts += 1
+        self.put_bytes += length + len(value)
+
+    def delete(self, table: str, key: bytes) -> None:
+        """Delete `key`, if it exists."""
+        if not 0 < len(key) <= KEY_BYTES_MAX:
+            return
+        old = self._replace(table, key, None)
+        if table == "meta":
+            self.remembered.clear()
+        if old is not None:
+            self._replaced.append((table, key, old))
+            self.changed = True
+
+    def run(self, job: Job) -> Any:
+        """Run a job. Return its result, or the exception it raised after undoing its writes.
+
+        Raises `broken` if the store itself failed.
+        """
+        self._replaced.clear()
+        outcome: Any
+        try:
+            outcome = job(self)
+        except Exception as error:
+            outcome = error
+            if self.broken is None:
+                self._undo()
+        if self.broken is not None:
+            raise self.broken
+        return outcome
+
+    def _undo(self) -> None:
+        self.remembered.clear()
+        for table, key, old in reversed(self._replaced):
+            self._replace(table, key, old)
+
+
+def commit_jobs(jobs: Sequence[Job], attempt: Callable[[Sequence[Job]], list[Any]]) -> list[Any]:
+    """Run `jobs` with `attempt`, and return the outcome of each.
+
+    `attempt` runs jobs in one transaction and makes it durable. If it raises `StorageFull` or
+    another `StorageFault`, it has changed nothing.
+    """
+    try:
+        return attempt(jobs)
+    except StorageFull as full:
+        freeing = [job for job in jobs if is_freeing(job)]
+        if not freeing or len(freeing) == len(jobs):
+            return [StorageFull(str(full)) for _ in jobs]
+        freed = iter(commit_jobs(freeing, attempt))
+        return [next(freed) if is_freeing(job) else StorageFull(str(full)) for job in jobs]
+    except StorageFault as fault:
+        return [type(fault)(str(fault)) for _ in jobs]
+
+
+def sole_outcome(outcomes: list[Any]) -> Any:
+    """Return the outcome of a commit with a single job, or raise it if it is an exception."""
+    if isinstance(outcomes[0], BaseException):
+        raise outcomes[0]
+    return outcomes[0]

@@ -1,0 +1,121 @@
+"""The last job of each commit, which stores what all its jobs together have changed.
+
+- The keys that changed become one row of table `changes`
+  (`dynamo.kernel.storage.records.key_index`).
+- So do they in the log of each bucket that has one (`dynamo.features.feed.storage.logs`).
+- The sizes of buckets, the totals and the numbers of hints are updated once.
+- Commit numbers of other members are stored (`dynamo.kernel.wire.commit_watermarks`). A member
+  whose disk was restored from a backup learns from them that it has lost commits.
+
+Each message from a member carries its commit number. The number reaches this disk no later than the
+message's data. So it can still be reported after all nodes that saw it have restarted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from dynamo.errors import Corrupt
+from dynamo.features.feed.storage import logs
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.records import accounting, hints
+from dynamo.kernel.storage.records.accounting import BucketSize, CommitEffects, RecordChange
+from dynamo.kernel.storage.records.key_index import IndexEntry, KeyIndex
+from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
+from dynamo.kernel.wire.row_codec import SIGHTING
+from dynamo.log import make_logger
+
+SEEN = b"seen:"
+"""Prefix of the rows in `meta` with a member's last commit number. The member's name follows."""
+
+log = make_logger()
+
+
+class WatermarkStore:
+    """The latest commit numbers seen from other members, in memory and on disk."""
+
+    def __init__(self) -> None:
+        self.sightings = CommitWatermarks()
+        """Updated in the reactor's thread."""
+        self._unwritten: dict[str, MessageOrigin] = {}
+
+    def load(self, view: View) -> None:
+        """Load the numbers that earlier processes stored, except corrupt ones."""
+        for row, data in view.scan("meta", SEEN):
+            if not row.startswith(SEEN):
+                break
+            try:
+                self.sightings.record_message(SIGHTING.decode(row, data))
+            except Corrupt as error:
+                log.error(
+                    "A stored commit number of another member is corrupt and is ignored: {why}",
+                    why=error,
+                )
+        self.sightings.news.clear()
+
+    def write(self, txn: Transaction) -> None:
+        """Store new numbers, on the committer's thread. Repeat this after a failed commit."""
+        news = self.sightings.news
+        for name in list(news):
+            self._unwritten[name] = news.pop(name)
+        for name, origin in list(self._unwritten.items()):
+            row = SEEN + name.encode()
+            data = SIGHTING.encode(row, origin)
+            # A note is dropped only if an earlier commit has stored it. This one may still fail.
+            if txn.get("meta", row) == data:
+                del self._unwritten[name]
+            else:
+                txn.put("meta", row, data)
+
+
+class CommitSummary:
+    """The sum of what the jobs of one commit have changed. Only the committer's thread uses it.
+
+    If a commit finds the disk full, it is tried again with fewer jobs. Each attempt has a
+    transaction of its own. When a new one appears, the sum of the earlier attempt is discarded.
+    """
+
+    def __init__(
+        self, key_index: KeyIndex, seen: WatermarkStore, now_ms: Callable[[], int]
+    ) -> None:
+        self._now_ms = now_ms
+        self._places = key_index
+        self._seen = seen
+        self._attempt: Transaction | None = None
+        self._changed: list[IndexEntry] = []
+        self._records: list[tuple[RecordChange, bool]] = []
+        self._sizes: dict[bytes, BucketSize] = {}
+        self._hinted: Counter[str] = Counter()
+
+    def add(self, txn: Transaction, effects: CommitEffects) -> None:
+        """Add the effects of one job of the running commit."""
+        if txn is not self._attempt:
+            self._attempt, self._changed, self._sizes = txn, [], {}
+            self._records, self._hinted = [], Counter()
+        for changed in effects.changed:
+            self._records.append((changed, effects.is_pulled))
+        for _, entry, _ in effects.moved:
+            self._changed.append(entry)
+        for bucket_id, change in effects.sizes.items():
+            known = self._sizes.get(bucket_id)
+            self._sizes[bucket_id] = change if known is None else known.plus(change)
+        for target, change_of_hints in effects.hinted:
+            self._hinted[target] += change_of_hints
+
+    # On a full disk only jobs with this mark are tried again, and this one has to end them.
+    @frees_space
+    def close(self, txn: Transaction) -> None:
+        """Store the sum, as the last job of every commit."""
+        if txn is self._attempt:
+            self._attempt = None
+            self._seen.write(txn)
+            accounting.add_up(txn, self._sizes)
+            if self._hinted:
+                hints.store_counts(txn, self._hinted)
+            if self._changed:
+                self._places.name_changes(txn, self._changed)
+            if self._records:
+                logs.append_changes(txn, self._records, self._now_ms)
+                self._records = []

@@ -1,0 +1,176 @@
+"""The Merkle trees of the keys this node owns, in memory, updated after every commit.
+
+There is a tree for each partition and each number of copies that buckets ask for. The owners of a
+key depend on both, and two nodes compare only keys that both of them own.
+
+The trees are built once after a start. `begin` adds the pending entries of the key index, and
+`count` then reads the other rows of table `places` in small steps. Until that is done, nobody may
+flush the `KeyIndex`. The table therefore stays the same, and each later change is added by `apply`
+alone. So no key is counted twice or left out.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterable, Mapping, Set
+
+from twisted.internet.defer import Deferred, succeed
+
+from dynamo.kernel.merkle import HASH_BYTES, TreeShape, update_leaf
+from dynamo.kernel.storage.disk.engine import Engine
+from dynamo.kernel.storage.records import key_index
+from dynamo.kernel.storage.records.key_index import PLACES, IndexChange, IndexEntry
+from dynamo.runtime.worker_threads import Run
+
+COUNT_ROWS = 500
+"""Rows that one step reads and adds, which takes a few milliseconds."""
+
+WAITING_MAX = 512
+"""Changes that may wait to be added to the trees, which then takes a quarter of a millisecond."""
+
+Counted = tuple[list[tuple[bytes, IndexEntry]], bytes | None]
+"""The entries that one step has read, and the row where the next one starts, None at the end."""
+
+
+class MerkleIndex:
+    """The Merkle trees of one node.
+
+    `copies_of` returns how many copies the bucket with this id wants.
+    """
+
+    def __init__(self, partitions: int, copies_of: Callable[[bytes], int]) -> None:
+        self.shape = TreeShape.for_partitions(partitions)
+        self.copies_of = copies_of
+        self._none = self.shape.empty()
+        self._trees: dict[tuple[int, int], array[int]] = {}
+        """The leaves of each tree, by number of copies and partition."""
+        self._roots: dict[tuple[int, int], bytes] = {}
+        """The root hashes of trees that have not changed since they were last asked for."""
+        self._counted_as: dict[bytes, int] = {}
+        """The number of copies that each bucket's keys were counted for, by bucket id."""
+        self._waiting: list[IndexChange] = []
+        self._begun = False
+        self._build = 0
+        """Number of times that the trees had to be built anew."""
+        self._cursor: bytes | None = b""
+        """The row of `places` where counting goes on, or None if all keys are counted."""
+        self._pending: frozenset[bytes] = frozenset()
+        """The rows of `places` that were out of date when counting began, and are not counted."""
+
+    @property
+    def has_begun(self) -> bool:
+        """True if the trees are being built or complete."""
+        return self._begun
+
+    @property
+    def is_complete(self) -> bool:
+        """True if all keys are counted."""
+        return self._cursor is None
+
+    def is_counted(self, partition: int) -> bool:
+        """Return True if all keys of a partition are counted. Its trees mean nothing before."""
+        if self._cursor is None:
+            return True
+        stop = self.shape.bounds(partition, self.shape.leaves - 1)[1]
+        return stop is not None and self._cursor >= stop
+
+    def leaves(self, copies: int, partition: int) -> array[int]:
+        """Return the leaves of a tree. The caller must not change them."""
+        self._catch_up()
+        return self._trees.get((copies, partition), self._none)
+
+    def trees(self) -> Set[tuple[int, int]]:
+        """Return number of copies and partition of each tree that has ever had a key."""
+        self._catch_up()
+        return self._trees.keys()
+
+    def root(self, copies: int, partition: int) -> bytes:
+        """Return the root hash of a tree, or b"" while the partition is not counted."""
+        if not self.is_counted(partition):
+            return b""
+        leaves = self.leaves(copies, partition)
+        root = self._roots.get((copies, partition))
+        if root is None:
+            root = self._roots[copies, partition] = self.shape.root(leaves)
+        return root
+
+    def apply(self, changes: Iterable[IndexChange]) -> None:
+        """Add the changes of a committed job to the trees.
+
+        The leaves lie far apart in memory. So the changes are collected, and added when there are
+        many or when a tree is read.
+        """
+        if self._begun:
+            self._waiting.extend(changes)
+            if len(self._waiting) >= WAITING_MAX:
+                self._catch_up()
+
+    def check_copies(self, bucket_ids: Iterable[bytes]) -> bool:
+        """Return False if one of these buckets now wants another number of copies than its keys
+        were counted for. All trees are then built again. This is rare, because an operator has to
+        change the bucket."""
+        for bucket_id in bucket_ids:
+            was = self._counted_as.get(bucket_id)
+            if was is not None and was != self.copies_of(bucket_id):
+                self._trees.clear()
+                self._roots.clear()
+                self._counted_as.clear()
+                self._waiting.clear()
+                self._begun, self._cursor, self._build = False, b"", self._build + 1
+                return False
+        return True
+
+    def begin(self, pending: Mapping[bytes, IndexEntry]) -> None:
+        """Start to build the trees with the pending entries of the key index."""
+        self._begun = True
+        self._pending = frozenset(pending)
+        for where, entry in pending.items():
+            self._add(where, entry.bucket_id, entry.fingerprint or 0)
+
+    def count(self, engine: Engine, run: Run) -> Deferred[bool]:
+        """Add the next rows of table `places`, which `run` reads in another thread.
+
+        The Deferred fires with True if all are counted. Do not call this again before it has fired.
+        """
+        start, build = self._cursor, self._build
+        if start is None:
+            return succeed(True)
+
+        def read() -> Counted:
+            engine.read_ahead(PLACES, start)
+            found: list[tuple[bytes, IndexEntry]] = []
+            for where, entry in key_index.walk_rows(engine.view(), start):
+                if len(found) >= COUNT_ROWS:
+                    return found, where
+                found.append((where, entry))
+            return found, None
+
+        def took(counted: Counted) -> bool:
+            if build != self._build:
+                return False  # The trees were cleared while these rows were read.
+            found, self._cursor = counted
+            for where, entry in found:
+                if where not in self._pending:
+                    self._add(where, entry.bucket_id, entry.fingerprint or 0)
+            if self._cursor is None:
+                self._pending = frozenset()
+            return self._cursor is None
+
+        return run(read).addCallback(took)
+
+    def _catch_up(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for where, entry, delta in waiting:
+            self._add(where, entry.bucket_id, delta)
+
+    def _add(self, where: bytes, bucket_id: bytes, delta: int) -> None:
+        copies = self._counted_as.get(bucket_id)
+        if copies is None:
+            copies = self._counted_as[bucket_id] = self.copies_of(bucket_id)
+        shape = self.shape
+        partition, leaf = shape.locate(where[:HASH_BYTES])
+        tree = self._trees.get((copies, partition))
+        if tree is None:
+            tree = self._trees[copies, partition] = shape.empty()
+        update_leaf(tree, leaf, delta)
+        self._roots.pop((copies, partition), None)

@@ -1,0 +1,172 @@
+"""The changes that a client's write or a record from another node makes to the rows of a key.
+
+`RecordStore` submits these jobs. A record is stored only if all chunks it names are on this disk.
+"""
+
+from __future__ import annotations
+
+from dynamo.errors import Corrupt
+from dynamo.features.conditions import proposal_rows
+from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version, make_draft
+from dynamo.kernel.model.size_limits import check_growth
+from dynamo.kernel.storage.disk.chunks import Chunks
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import accounting, hints, row_keys
+from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.chunk_references import note_chunks, require_chunks
+from dynamo.kernel.storage.records.record_rows import (
+    HELD,
+    RECORDS,
+    load_row,
+    look,
+    put_corrupted_row,
+    put_record,
+    restore_row,
+)
+
+Merging = tuple[bytes, bytes, Record, bool]
+"""The arguments of one merge: bucket id, key, record, and `latest`."""
+
+# A client's write.
+
+
+def load_for_write(
+    txn: Transaction, effects: CommitEffects, table: str, bucket_id: bytes, key: bytes
+) -> Record:
+    """Return the record on which a new version is based.
+
+    Raises `Corrupt` if its row is corrupt and can still be repaired. An unrecoverable row is
+    replaced by what was merged into it since.
+    """
+    row = row_keys.row(bucket_id, key)
+    try:
+        return load_row(txn, table, row, key)
+    except Corrupt:
+        kept = look(txn, table, bucket_id, key)
+        if not kept.is_unrecoverable:
+            raise
+    restore_row(txn, effects, table, bucket_id, key, kept, kept.record)
+    return load_row(txn, table, row, key)
+
+
+def write_version(
+    txn: Transaction,
+    known: Record,
+    draft: Version | None,
+    actor: str,
+    stamp: int,
+    context: Context | None,
+    latest: bool,
+    write: bytes,
+) -> Record:
+    """Return the record after a client's write. The new dot and stamp lie above all that this node
+    has given out.
+
+    Raises `TooManyVersions` if the record is at its size limit and the write makes it larger.
+    """
+    signature = accounting.next_signature(txn, actor, known.context, context or {})
+    new = known.put(
+        draft,
+        actor=signature.actor,
+        stamp=max([stamp, signature.stamp + 1, *(v.stamp + 1 for v in known.versions)]),
+        context=context,
+        latest=latest,
+        min_counter=signature.counter,
+        write=write,
+    )
+    check_growth(known, new)
+    counter = new.context.get(signature.actor, 0)
+    if counter > signature.given or signature.given == accounting.GIVEN_UNKNOWN:
+        accounting.note_given(txn, counter)
+    return new
+
+
+def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, stamp: int) -> Record:
+    """Return a tombstone if `load_for_write` has replaced a lost record here, else `EMPTY`.
+
+    The tombstone has a dot of its own, because the other owners replace their corrupt rows only by
+    a record with a history.
+    """
+    if txn.get(table, row) is None:
+        return EMPTY
+    draft = make_draft(write=b"", size=0, etag="")
+    return Record(write_version(txn, EMPTY, draft, actor, stamp, None, False, b"").context)
+
+
+# A record from another node.
+
+
+def merge(txn: Transaction, effects: CommitEffects, chunks: Chunks, merging: Merging) -> Record:
+    """Merge a record into the owned one, and return the result."""
+    bucket_id, key, record, latest = merging
+    kept = look(txn, RECORDS, bucket_id, key)
+    old = kept.record
+    new = old.merge(record, latest=latest)
+    if kept.is_corrupt:
+        require_chunks(chunks, effects, old, new)
+        restores = kept.is_unrecoverable and new.has_history()
+        replace = restore_row if restores else put_corrupted_row
+        replace(txn, effects, RECORDS, bucket_id, key, kept, new)
+    elif new is not old and not new.has_same_versions(old):
+        require_chunks(chunks, effects, old, new)
+        put_record(txn, effects, RECORDS, bucket_id, key, old, new)
+    if DECIDED in record.context and not kept.is_corrupt:
+        proposal_rows.close_proposal(txn, effects, bucket_id, key, new.context[DECIDED])
+    note_chunks(effects, record.versions, new)
+    return new
+
+
+def hold(
+    txn: Transaction, effects: CommitEffects, chunks: Chunks, merging: Merging, target: str
+) -> Record:
+    """Keep a record and a hint for the owner `target`. Return the record that it will get."""
+    bucket_id, key, record, latest = merging
+    mine = look(txn, RECORDS, bucket_id, key)
+    if not mine.is_corrupt and mine.record.covers(record, latest=latest):
+        # A hint is delivered with the owned record, so a second copy is not needed.
+        hints.put_hint(txn, effects, target, bucket_id, key)
+        note_chunks(effects, record.versions, mine.record)
+        return mine.record
+    kept = look(txn, HELD, bucket_id, key)
+    old = kept.record
+    new = old.merge(record, latest=latest)
+    if not new.has_same_versions(old) or kept.is_unmarked:
+        require_chunks(chunks, effects, old, new)
+        if kept.is_corrupt:
+            put_corrupted_row(txn, effects, HELD, bucket_id, key, kept, new)
+        else:
+            put_record(txn, effects, HELD, bucket_id, key, old, new)
+    if new.has_history():
+        hints.put_hint(txn, effects, target, bucket_id, key)
+    note_chunks(effects, record.versions, new)
+    return new
+
+
+# A record of a deleted bucket, which takes no new versions.
+
+
+def merge_late(txn: Transaction, effects: CommitEffects, merging: Merging) -> Record:
+    """Merge only a tombstone, and only into the records that are still here.
+
+    Otherwise this node could bring the deleted file to a later bucket.
+    """
+    bucket_id, key, record, latest = merging
+    if record.is_tombstone():
+        for table in (RECORDS, HELD):
+            kept = look(txn, table, bucket_id, key)
+            if kept.record.has_history() and not kept.is_corrupt:
+                new = kept.record.merge(record, latest=latest and table == RECORDS)
+                put_record(txn, effects, table, bucket_id, key, kept.record, new)
+    return EMPTY
+
+
+def hold_late(txn: Transaction, effects: CommitEffects, merging: Merging, target: str) -> Record:
+    """Keep only a hint, and only if this node owns a record of the key.
+
+    That record may belong to a later bucket, and the hint is the sign of that.
+    """
+    bucket_id, key, record, _ = merging
+    note_chunks(effects, record.versions, EMPTY)
+    if look(txn, RECORDS, bucket_id, key).record.has_history():
+        hints.put_hint(txn, effects, target, bucket_id, key)
+    return EMPTY

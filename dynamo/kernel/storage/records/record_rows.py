@@ -1,0 +1,276 @@
+"""The row of a record: the one place that reads, writes and deletes it.
+
+If the node owns a key, its record is in table `records`. A record that it keeps as fallback for an
+owner that was down is in table `held`. Whoever changes a row here also changes all that depends on
+it: bodies, references to chunks, and for an owned record the indexes and sizes.
+
+If a row fails its checksum or does not decode, a `CorruptedRow` replaces it. From then on:
+
+- Reading the key fails with `Corrupt`, never with "not found". This node therefore does not count
+  towards the quorum of a read.
+- Records that arrive from other nodes are merged into the row and acknowledged.
+- The node no longer knows which of its own dots the lost record contained. It starts a new actor
+  epoch in the same commit (`dynamo.kernel.storage.records.accounting`), and coordinates no write of
+  the key.
+- The chunks of the lost record stay counted, because nobody knows which they were. The next start
+  counts all references again.
+
+`dynamo.kernel.repair.corruption_repair` fetches the record from other nodes. If none of them
+can tell what the row held, the row is unrecoverable, and the next write replaces it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from dynamo.errors import Corrupt
+from dynamo.features.versioning import restored_bytes, version_counts
+from dynamo.features.versioning.rules.file_versions import version_id_of
+from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records import accounting, bodies, key_index, row_keys, tombstone_index
+from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.chunk_references import update_references
+from dynamo.kernel.wire.row_codec import (
+    BROKEN_FORMAT,
+    CORRUPTED_ROWS,
+    PACKED_FORMAT,
+    RECORD_ROWS,
+    ROW_FORMAT,
+    CorruptedRow,
+)
+
+RECORDS = "records"
+HELD = "held"
+TABLES = (RECORDS, HELD)
+
+CORRUPT_BYTES_MAX = 256 * 1024
+"""The number of bytes of a corrupt row that are kept for inspection."""
+
+
+class StoredRecord(msgspec.Struct, frozen=True, gc=False):
+    """The content of a row, and whether the row is corrupt."""
+
+    record: Record
+    """The stored record. If the row is corrupt, only what was merged since that was noticed."""
+
+    corrupt_bytes: bytes | None = None
+    """The corrupt bytes, or None if the row is sound."""
+
+    is_unmarked: bool = False
+    """True if the row is corrupt and no `CorruptedRow` has replaced it yet."""
+
+    is_unrecoverable: bool = False
+    """True if the row is corrupt and no other node can tell what it held."""
+
+    @property
+    def is_corrupt(self) -> bool:
+        return self.corrupt_bytes is not None
+
+
+NOTHING = StoredRecord(EMPTY)
+"""The content of a key without a row."""
+
+
+# Reading. The records come as stored, without long bodies (`dynamo.kernel.storage.records.bodies`).
+
+
+def load_row(view: View, table: str, row: bytes, key: bytes) -> Record:
+    """Return the record in the row of a key, or `EMPTY`. Raises `Corrupt`."""
+    data = view.get(table, row)
+    if data is None:
+        return EMPTY
+    try:
+        return RECORD_ROWS[table].decode(row, data)
+    except Corrupt:
+        return require(decode(table, row, data), key)
+
+
+def load_owned(view: View, bucket_id: bytes, key: bytes) -> Record:
+    """Return the owned record of a key, or `EMPTY`. Raises `Corrupt`."""
+    return load_row(view, RECORDS, row_keys.row(bucket_id, key), key)
+
+
+def look(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
+    """Return the content of a key's row, corrupt or not."""
+    row = row_keys.row(bucket_id, key)
+    data = view.get(table, row)
+    return NOTHING if data is None else decode(table, row, data)
+
+
+def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
+    """Decode a row with these bytes. A corrupt row raises no error."""
+    try:
+        if data[:1] == BROKEN_FORMAT:
+            broken = CORRUPTED_ROWS[table].decode(row, data)
+            return StoredRecord(
+                broken.known, broken.corrupt_bytes, is_unrecoverable=broken.is_unrecoverable
+            )
+        return StoredRecord(RECORD_ROWS[table].decode(row, data))
+    except Corrupt:
+        return StoredRecord(EMPTY, data, is_unmarked=True)
+
+
+def decode_owned(row: bytes, data: bytes) -> Record:
+    """Return the owned record in a row. That of a corrupt one is empty."""
+    kept = decode(RECORDS, row, data)
+    return EMPTY if kept.is_corrupt else kept.record
+
+
+def look_whole(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
+    """Return the content of a key's row. The row also counts as corrupt if a body is."""
+    kept = look(view, table, bucket_id, key)
+    return kept if kept.is_corrupt else check_bodies(view, table, bucket_id, key, kept)
+
+
+def check_bodies(
+    view: View, table: str, bucket_id: bytes, key: bytes, kept: StoredRecord
+) -> StoredRecord:
+    """Return the content of a sound row, or that of a corrupt one if a body is corrupt."""
+    row = row_keys.row(bucket_id, key)
+    try:
+        bodies.join(view, table, row, kept.record)
+    except Corrupt:
+        return StoredRecord(EMPTY, view.get(table, row), is_unmarked=True)
+    return kept
+
+
+def require(kept: StoredRecord, key: bytes) -> Record:
+    """Return the record of a sound row. Raises `Corrupt` for any other."""
+    if kept.is_corrupt:
+        raise Corrupt(f"The record of {key!r} is corrupt on this node and waits for its repair.")
+    return kept.record
+
+
+# Writing, inside a job.
+
+
+def put_record(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    old: Record,
+    new: Record,
+) -> None:
+    """Replace the record in a sound row."""
+    _write(txn, effects, table, bucket_id, key, old, new)
+    if table == RECORDS:
+        _index(txn, effects, bucket_id, key, old, new)
+
+
+def delete_record(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    kept: StoredRecord,
+) -> None:
+    """Delete a row, corrupt or not."""
+    row = row_keys.row(bucket_id, key)
+    update_references(txn, effects, kept.record, EMPTY)
+    txn.delete(table, row)
+    bodies.delete_bodies(txn, table, row, kept.record)
+    if table == RECORDS:
+        _index(txn, effects, bucket_id, key, None if kept.is_corrupt else kept.record, EMPTY)
+
+
+def restore_row(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    kept: StoredRecord,
+    new: Record,
+) -> None:
+    """Replace a corrupt row by a sound record."""
+    note_damage(txn, effects, table, bucket_id, key, kept)
+    _write(txn, effects, table, bucket_id, key, kept.record, new)
+    if table == RECORDS:
+        _index(txn, effects, bucket_id, key, None, new)
+
+
+def put_corrupted_row(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    kept: StoredRecord,
+    known: Record,
+) -> None:
+    """Replace a corrupt row by a `CorruptedRow` with the record `known`."""
+    assert kept.corrupt_bytes is not None
+    row = row_keys.row(bucket_id, key)
+    note_damage(txn, effects, table, bucket_id, key, kept)
+    corrupt_bytes = kept.corrupt_bytes[:CORRUPT_BYTES_MAX]
+    corrupted = CorruptedRow(known, corrupt_bytes, kept.is_unrecoverable)
+    txn.put(table, row, CORRUPTED_ROWS[table].encode(row, corrupted))
+    update_references(txn, effects, kept.record, known)
+
+
+def note_damage(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    kept: StoredRecord,
+) -> None:
+    """Start a new actor epoch and ask for a repair, if a row is corrupt and nobody knew it yet."""
+    if kept.is_unmarked:
+        accounting.note_lost_record(txn)
+        effects.broken.append((table, bucket_id, key))
+
+
+def _write(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    old: Record,
+    new: Record,
+) -> None:
+    """Store a record and its bodies, and count the references to its chunks."""
+    row = row_keys.mark(txn, table, bucket_id, key)
+    stored = bodies.separate(txn, table, row, old, new)
+    form = PACKED_FORMAT if stored is not new and bodies.is_separated(stored) else ROW_FORMAT
+    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))
+    update_references(txn, effects, old, new)
+
+
+def _index(
+    txn: Transaction,
+    effects: CommitEffects,
+    bucket_id: bytes,
+    key: bytes,
+    old: Record | None,
+    new: Record,
+) -> None:
+    """Update the indexes and sizes for a change of an owned record.
+
+    `old` is None if the row was corrupt. Its size is not known then, so a recount is due.
+    """
+    key_index.update_index(effects, bucket_id, key, old, new)
+    effects.changed.append((bucket_id, key, old, new))
+    tombstone_index.note(txn, bucket_id, key, old, new)
+    if old is None:
+        accounting.request_recount(txn)
+    else:
+        accounting.count_change(effects, bucket_id, key, old, new)
+    _count_version(txn, bucket_id, key, old or EMPTY, new)
+
+
+def _count_version(
+    txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
+) -> None:
+    """Update the counts that only buckets with versioning have."""
+    count, (name, is_companion, _) = version_counts.read_count(txn, bucket_id), key.partition(b"\0")
+    if (count is not None or is_companion) and name and (version_id := version_id_of(key.decode())):
+        file = version_counts.FileReader(txn, decode_owned, bucket_id, name)
+        version_counts.note_change(txn, count, file, version_id, old, new)
+        restored_bytes.note_change(txn, file, version_id, old, new)

@@ -1,0 +1,426 @@
+"""The one door to the records on this node's disk: for each key, its versions and their context.
+
+The reads are in `dynamo.kernel.storage.records.record_reader`. Writes are jobs of the group commit.
+Their Deferreds fire when the data is on disk, and the node's memory agrees with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from operator import attrgetter
+from typing import Any, TypeVar
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredList, DeferredLock, succeed
+from twisted.python.failure import Failure
+
+from dynamo.errors import Corrupt, DynamoError, NoSuchBucket
+from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
+from dynamo.kernel.model.size_limits import VERSIONS_MANY
+from dynamo.kernel.quorum.barriers import GracePeriods, KeyWatches
+from dynamo.kernel.storage.disk.chunks import Chunks
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.storage.records import (
+    accounting,
+    bodies,
+    hints,
+    record_jobs,
+    row_keys,
+    unused_chunks,
+)
+from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.chunk_references import (
+    has_many_chunks,
+    note_chunks,
+    require_chunks,
+)
+from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.storage.records.commit_summary import CommitSummary, WatermarkStore
+from dynamo.kernel.storage.records.key_index import KeyIndex
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_jobs import (
+    Merging,
+    load_for_write,
+    make_lost_tombstone,
+    write_version,
+)
+from dynamo.kernel.storage.records.record_reader import RecordReader
+from dynamo.kernel.storage.records.record_rows import (
+    HELD,
+    RECORDS,
+    TABLES,
+    put_record,
+)
+from dynamo.kernel.storage.records.reference_jobs import ReferenceJobs
+from dynamo.kernel.wire.row_codec import Hint
+from dynamo.log import make_logger
+
+CROWDED_MAX = 1000
+"""Records with many versions that are counted, at most."""
+
+_IS_DELETED = attrgetter("deleted")
+
+T = TypeVar("T")
+
+log = make_logger()
+
+
+@attrs.define
+class RecordStore(RecordReader):
+    """The records of one node, and the callbacks that follow their changes."""
+
+    committer: GroupCommitter
+    chunks: Chunks
+
+    run_between_commits: Callable[[Callable[[], Any]], Deferred[Any]]
+    """Runs a blocking call on the committer's thread, between two commits."""
+
+    observe: Callable[[int], None]
+    """Called with the stamp of each version from another node, for the hybrid clock."""
+
+    key_index: KeyIndex
+    """An index of the owned keys by their position in the hash space."""
+
+    merkle_index: MerkleIndex
+    """The Merkle trees over the owned keys. Each commit updates them."""
+
+    deleted_buckets: Mapping[bytes, str]
+    """The names of deleted buckets, by bucket id. They take no new versions."""
+
+    count_corruption: Callable[[str], object]
+    """Called with "record" once for each row that is found corrupt, for metrics."""
+
+    seen: WatermarkStore = attrs.field(factory=WatermarkStore)
+    """The highest commit number seen of each other member."""
+
+    watches: KeyWatches = attrs.field(factory=KeyWatches)
+    """Keys with a tombstone that is about to be purged. It stays if the key is touched first."""
+
+    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    """The work in progress that carries records."""
+
+    uses: ChunkUses = attrs.field(factory=ChunkUses)
+    """Chunks that uploads and downloads still need, although no record may refer to them."""
+
+    on_chunks_kept: Callable[[], None] = lambda: None
+    """Called when chunks may have been kept for one of the `uses`."""
+
+    expects_files: Callable[[bytes], bool] = lambda bucket_id: False
+    """Returns True if this node may still store files of this bucket under the id of an earlier,
+    deleted bucket with the same name."""
+
+    crowded: dict[tuple[bytes, bytes], int] = attrs.field(factory=dict)
+    """The bucket id and key of owned records with many versions, and how many they have. Records
+    that did not change since the start are not included."""
+
+    now_ms: Callable[[], int] = lambda: 0
+    """Returns the time for the entries of logs. The committer's thread calls it."""
+
+    awaited: dict[bytes, Callable[[], None]] = attrs.field(factory=dict)
+    """By bucket id, a function that is called once, after the next change of an owned record."""
+
+    reference_jobs: ReferenceJobs = attrs.field(init=False)
+
+    _closing: CommitSummary = attrs.field(init=False)
+
+    _turns: DeferredLock = attrs.field(factory=DeferredLock, init=False)
+    """Lets only one file at a time delete some of its chunks between two commits."""
+
+    def __attrs_post_init__(self) -> None:
+        self._closing = CommitSummary(self.key_index, self.seen, self.now_ms)
+        self.committer.last_job = self._closing.close
+        self.reference_jobs = ReferenceJobs(
+            self.submit,
+            self.committer,
+            self.engine,
+            self.chunks,
+            self.preloader,
+            self.watches,
+            self.grace,
+            lambda bucket_id: bucket_id in self.deleted_buckets,
+        )
+
+    # Writes.
+
+    def store_client_write(
+        self,
+        bucket_id: bytes,
+        key: bytes,
+        draft: Version | None,
+        *,
+        actor: str,
+        stamp: int,
+        context: Context | None,
+        claims: Context | None = None,
+        latest: bool = False,
+        write: bytes = b"",
+        owner: bool = True,
+        missed_by: Sequence[str] = (),
+    ) -> Deferred[Record]:
+        """Give a client's write its dot and store it. The Deferred fires with the new record.
+
+        `draft` is None for a delete, and `write` is then the id of a delete that the client may
+        repeat. A write without `context` replaces everything stored here, and also the open dots in
+        `claims`. If this node is not an `owner` of the key, it stores the record as fallback. The
+        owners in `missed_by` get hints.
+
+        The Deferred fails with `Corrupt` if the stored record is corrupt, because the write could
+        not replace it correctly. If no node can repair that record, the write goes ahead.
+        """
+        self.watches.key_touched(bucket_id, key)
+        came = () if draft is None else (draft,)
+        row = row_keys.row(bucket_id, key)
+        table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
+
+        def job(txn: Transaction, effects: CommitEffects) -> Record:
+            if bucket_id in self.deleted_buckets:
+                raise NoSuchBucket(self.deleted_buckets[bucket_id])
+            known = old = load_for_write(txn, effects, table, bucket_id, key)
+            other = load_for_write(txn, effects, beside, bucket_id, key)
+            if other.has_history():
+                known = old.merge(bodies.join(txn, beside, row, other), latest=latest)
+            seen = join_contexts(known.context, claims) if context is None and claims else context
+            new = write_version(txn, known, draft, actor, stamp, seen, latest, write)
+            if not new.has_history():
+                new = make_lost_tombstone(txn, table, row, actor, stamp)
+                if new is EMPTY:
+                    return new  # A delete of a key that was never written leaves nothing to store.
+            # The other replicas need the bodies of the siblings too.
+            told = bodies.join(txn, table, row, new)
+            if new is not old:
+                require_chunks(self.chunks, effects, old, new)
+                put_record(txn, effects, table, bucket_id, key, old, new)
+            for target in missed_by:
+                hints.put_hint(txn, effects, target, bucket_id, key)
+            note_chunks(effects, came, new)
+            return told
+
+        stored = self.submit_versions((bucket_id, key), came, [table], job)
+        return stored.addErrback(self._met_damage, bucket_id, key)
+
+    def merge(
+        self,
+        bucket_id: bytes,
+        key: bytes,
+        record: Record,
+        *,
+        latest: bool = False,
+        is_pulled: bool = False,
+    ) -> Deferred[Record]:
+        """Merge a record from elsewhere into the owned one. The Deferred fires with the result.
+
+        `is_pulled` is described at `CommitEffects`.
+        """
+        self.note_arrival(bucket_id, key, record)
+        job = partial(self._merge, (bucket_id, key, record, latest), is_pulled=is_pulled)
+        return self.submit_versions(
+            (bucket_id, key), record.versions, [RECORDS], job, latest=latest
+        )
+
+    def merge_all(
+        self, many: Sequence[Merging], *, is_pulled: bool = False
+    ) -> Deferred[list[Record | DynamoError]]:
+        """Merge several records in one job. The Deferred fires with a record or an error for each.
+
+        An error that concerns the whole commit, such as a full disk, fails the Deferred.
+        """
+        if has_many_chunks([version for _, _, record, _ in many for version in record.versions]):
+            return Deferred.fromCoroutine(self._merge_each(many, is_pulled))
+        for bucket_id, key, record, _ in many:
+            self.note_arrival(bucket_id, key, record)
+
+        def job(txn: Transaction, effects: CommitEffects) -> list[Record | DynamoError]:
+            outcomes: list[Record | DynamoError] = []
+            for one in many:
+                try:
+                    outcomes.append(self._merge(one, txn, effects, is_pulled))
+                except DynamoError as error:
+                    outcomes.append(error)
+            return outcomes
+
+        return self.submit(job, frees_space=False, writes=len(many))
+
+    async def _merge_each(
+        self, many: Sequence[Merging], is_pulled: bool
+    ) -> list[Record | DynamoError]:
+        """Merge each record in a job of its own, because some have to be counted before."""
+        merged = [self.merge(*one[:3], latest=one[3], is_pulled=is_pulled) for one in many]
+        ended: list[tuple[bool, Any]] = await DeferredList(merged, consumeErrors=True)
+        for is_merged, result in ended:
+            if not is_merged:
+                result.trap(DynamoError)
+        return [result if is_merged else result.value for is_merged, result in ended]
+
+    def store_for_other(
+        self, target: str, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
+    ) -> Deferred[Record]:
+        """Store a record and a hint for the owner `target`, which is down. If this node owns the
+        key and has all of the record already, store only the hint."""
+        self.note_arrival(bucket_id, key, record)
+        merging = bucket_id, key, record, latest
+
+        def job(txn: Transaction, effects: CommitEffects) -> Record:
+            if bucket_id in self.deleted_buckets:
+                return record_jobs.hold_late(txn, effects, merging, target)
+            return record_jobs.hold(txn, effects, self.chunks, merging, target)
+
+        return self.submit_versions((bucket_id, key), record.versions, TABLES, job, latest=latest)
+
+    def store_hint(self, target: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
+        """Store a hint that the owner `target` lacks this node's record of a key."""
+        self.watches.key_touched(bucket_id, key)
+        return self.submit(
+            lambda txn, effects: hints.put_hint(txn, effects, target, bucket_id, key),
+            frees_space=False,
+        )
+
+    def drop_hints(self, target: str, actor: str, delivered: Sequence[Hint]) -> Deferred[None]:
+        """Delete hints that `target` has acknowledged, unless the key has changed since they were
+        sent. `actor` is this node's own."""
+        return self.submit(
+            lambda txn, effects: hints.delete_hints(txn, effects, target, actor, delivered),
+            frees_space=True,
+        )
+
+    def _merge(
+        self, merging: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
+    ) -> Record:
+        effects.is_pulled = is_pulled
+        if merging[0] in self.deleted_buckets:
+            return record_jobs.merge_late(txn, effects, merging)
+        return record_jobs.merge(txn, effects, self.chunks, merging)
+
+    def note_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
+        """Report a record from another node to the watches of its key and the hybrid clock."""
+        self.watches.key_touched(bucket_id, key)
+        for version in record.versions:
+            self.observe(version.stamp)
+
+    def _met_damage(self, failure: Failure, bucket_id: bytes, key: bytes) -> Failure:
+        if failure.check(Corrupt):
+            self.request_repair(bucket_id, key)
+        return failure
+
+    # Chunks.
+
+    def discard(self, digests: Sequence[bytes]) -> Deferred[None]:
+        """Delete those chunks that no committed record refers to. A chunk that an upload or
+        download still needs is deleted when that has ended."""
+        return Deferred.fromCoroutine(self._discard(digests))
+
+    async def _discard(self, digests: Sequence[bytes]) -> None:
+        for some in unused_chunks.in_turns(digests):
+            if self.committer.is_closing:
+                return  # After the next start, `ChunkSweep` deletes the others.
+            job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some)
+            # In a commit of its own, it sees no references of a job that is undone later.
+            commit = partial(self.engine.commit, [frees_space(job)])
+            outcomes = await self._turns.run(self.run_between_commits, commit)
+            self.free(self.uses.keep(sole_outcome(outcomes)))
+            self.on_chunks_kept()
+
+    def free(self, digests: Sequence[bytes]) -> None:
+        """Delete chunks that may be unused now, without waiting for it. A failure is logged."""
+        if digests:
+            freed = self.discard(digests)
+            freed.addErrback(
+                lambda f: log.error(
+                    "Unused chunks could not be deleted. The scrub tries again later: {f}",
+                    f=f.value,
+                )
+            )
+
+    def unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
+        """Find the chunks that no record refers to. Another thread looks for them."""
+
+        def look() -> list[bytes]:
+            view = self.engine.view()
+            return [digest for digest in digests if not accounting.references(view, digest)]
+
+        # In a small store, most folders with chunks are empty.
+        return self.preloader.call(look) if digests else succeed([])
+
+    def missing_chunks(self, digests: Iterable[bytes]) -> tuple[bytes, ...]:
+        """Return those of the chunks that are not on this disk."""
+        return tuple([digest for digest in digests if not self.chunks.has(digest)])
+
+    # Commits.
+
+    def resume(self) -> None:
+        """Start a new actor epoch if the last process stopped while dots were reserved for other
+        nodes' writes. Call this when the node starts."""
+        if self.engine.view().get("meta", accounting.RESERVING) is not None:
+            self.engine.commit([frees_space(accounting.resume_actor_epoch)])
+
+    def submit_versions(
+        self,
+        place: tuple[bytes, bytes],
+        came: Sequence[Version],
+        tables: Sequence[str],
+        work: Callable[[Transaction, CommitEffects], T],
+        *,
+        latest: bool = False,
+    ) -> Deferred[T]:
+        """Commit a job that stores the versions that `came` for a key in `tables`.
+
+        If they have very many chunks, `ReferenceJobs.store` counts these first. If all of them are
+        deletes, they are also stored on a full disk.
+        """
+        if has_many_chunks(came):
+            return self.reference_jobs.store(place, came, tables, work, latest)
+        return self.submit(work, frees_space=all(map(_IS_DELETED, came)))
+
+    def submit(
+        self, work: Callable[[Transaction, CommitEffects], T], *, frees_space: bool, writes: int = 1
+    ) -> Deferred[T]:
+        """Commit a job. Apply its side effects (index, hints, unused chunks) before the Deferred
+        fires.
+
+        A job that `frees_space` may run on a full disk. `writes` is the number of client writes
+        that the job stands for.
+        """
+
+        def job(txn: Transaction) -> tuple[T, CommitEffects]:
+            effects = CommitEffects()
+            result = work(txn, effects)
+            self._closing.add(txn, effects)
+            return result, effects
+
+        if frees_space:
+            job.frees_space = True  # type: ignore[attr-defined]
+        return self.committer.submit(job, self._committed, writes)
+
+    def _committed(self, outcome: tuple[T, CommitEffects]) -> T:
+        result, effects = outcome
+        if effects.moved:
+            self.merkle_index.apply(self.key_index.apply(effects.moved, self.engine.view))
+        if self.awaited:
+            for bucket_id, _, _, _ in effects.changed:
+                if bucket_id in self.awaited:
+                    self.awaited.pop(bucket_id)()
+        if effects.hinted:
+            self.hints.apply(effects)
+        for bucket_id, key, versions in effects.crowded:
+            self.crowded.pop((bucket_id, key), None)
+            if versions > VERSIONS_MANY and len(self.crowded) < CROWDED_MAX:
+                self.crowded[bucket_id, key] = versions
+        for table, bucket_id, key in effects.broken:
+            log.error(
+                "The record of {key} in table {table} is corrupt. This node does not serve the key "
+                "until the record is repaired from other nodes",
+                key=repr(key),
+                table=table,
+            )
+            self.count_corruption("record")
+            self.request_repair(bucket_id, key)
+        if effects.released:
+            self.reference_jobs.release(effects.released)
+        unused = effects.unused
+        for write, chunks in effects.arrived:
+            unused += self.uses.store(write, chunks)
+        if unused:
+            self.free(unused)
+        return result

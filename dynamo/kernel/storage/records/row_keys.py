@@ -1,0 +1,118 @@
+"""Row keys for object keys that are too long for the store.
+
+The store takes row keys of 511 bytes, but an object's key may have 1024. The rows of a bucket begin
+with its id, the `base`.
+
+- A key of up to `SEGMENT` bytes has the row key `base + key`.
+- In a longer key a short digest replaces the first segment. This digest is the base of a range of
+  its own, where the rest of the key is stored in the same way.
+- A marker row at `base + segment + NUL` says that such a range exists.
+
+Object keys contain no NUL. A marker therefore sorts directly behind the key that equals its segment
+and before all other keys. A walk that enters each range at its marker visits all keys in byte
+order.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+
+from dynamo.kernel.storage.disk.engine import Transaction, View
+
+BASE_BYTES = 8
+SEGMENT = 470
+MARK = b"\x00"
+"""The last byte of a marker's row key."""
+
+
+def row(base: bytes, key: bytes) -> bytes:
+    """Return the row key of `key` under `base`."""
+    while len(key) > SEGMENT:
+        base, key = _range_of(base, key[:SEGMENT]), key[SEGMENT:]
+    return base + key
+
+
+def mark(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
+    """Write the marker rows that `walk` needs to find a long key. Return the row key of `key`."""
+    while len(key) > SEGMENT:
+        marker = base + key[:SEGMENT] + MARK
+        if txn.get(table, marker) is None:
+            txn.put(table, marker, b"")
+        base, key = _range_of(base, key[:SEGMENT]), key[SEGMENT:]
+    return base + key
+
+
+def has_prefix(view: View, table: str, base: bytes, prefix: bytes) -> bool:
+    """Return True if a key under `base` begins with `prefix`. This is quicker than `walk`."""
+    start = row(base, prefix)
+    return next(view.keys(table, start), b"").startswith(start)
+
+
+def walk(view: View, table: str, base: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys under `base` from `start` on, in byte order, with the values of their rows."""
+    if len(start) > SEGMENT:
+        head = start[:SEGMENT]
+        for rest, value in walk(view, table, _range_of(base, head), start[SEGMENT:]):
+            yield head + rest, value
+        first = base + head + MARK + MARK
+    else:
+        first = base + start
+    for found, value in view.scan(table, first, after_prefix(base)):
+        key = found[len(base) :]
+        if key.endswith(MARK):
+            head = key[:-1]
+            for rest, inner in walk(view, table, _range_of(base, head)):
+                yield head + rest, inner
+        else:
+            yield key, value
+
+
+class Ranges:
+    """The ranges of long keys that were met while all rows of a table were read."""
+
+    def __init__(self) -> None:
+        self._heads: dict[bytes, tuple[bytes, bytes]] = {}
+        """The base and the segment in front of each range."""
+
+    def add(self, marker: bytes) -> None:
+        """Remember the range that a marker row stands for."""
+        base, head = marker[:BASE_BYTES], marker[BASE_BYTES : -len(MARK)]
+        self._heads[_range_of(base, head)] = base, head
+
+    def origin(self, base: bytes) -> tuple[bytes, bytes]:
+        """Return the bucket id of a range, and the beginning of all keys in it."""
+        before = b""
+        while base in self._heads:
+            base, head = self._heads[base]
+            before = head + before
+        return base, before
+
+
+def in_step(
+    walks: list[Iterator[tuple[bytes, bytes]]],
+) -> Iterator[tuple[bytes, list[tuple[int, bytes]]]]:
+    """Merge several walks. Yield each key once, with index and value of each walk that has it."""
+    if len(walks) == 1:  # This is the usual case, and listings go through many keys.
+        for key, value in walks[0]:
+            yield key, [(0, value)]
+        return
+    heads = [next(walk, None) for walk in walks]
+    while any(head is not None for head in heads):
+        key = min(head[0] for head in heads if head is not None)
+        values = []
+        for i, head in enumerate(heads):
+            if head is not None and head[0] == key:
+                values.append((i, head[1]))
+                heads[i] = next(walks[i], None)
+        yield key, values
+
+
+def after_prefix(prefix: bytes) -> bytes | None:
+    """Return the smallest byte string above all that begin with `prefix`, or None."""
+    stripped = prefix.rstrip(b"\xff")
+    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else None
+
+
+def _range_of(base: bytes, head: bytes) -> bytes:
+    return hashlib.blake2b(base + head, digest_size=len(base)).digest()

@@ -1,0 +1,129 @@
+"""Jobs that repair corrupt rows.
+
+`dynamo.kernel.storage.records.record_rows` says how a corrupt row is kept. Reads and the scrub find
+such rows. `dynamo.kernel.repair.corruption_repair` asks the other nodes for the records, and then
+calls the jobs here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import accounting, bodies, hints, record_rows
+from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.record_rows import TABLES, restore_row
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.row_codec import SCRUB_POSITION, ScrubPosition
+
+
+@attrs.define(eq=False)
+class RowRepair:
+    """The repair of corrupt rows in one node's record store."""
+
+    records: RecordStore
+
+    def set_aside(self, bucket_id: bytes, key: bytes) -> Deferred[bool]:
+        """Mark the corrupt rows of a key. The Deferred fires with True if the key needs repair."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> bool:
+            found = [
+                (table, record_rows.look_whole(txn, table, bucket_id, key)) for table in TABLES
+            ]
+            for table, kept in found:
+                if kept.is_unmarked:
+                    record_rows.put_corrupted_row(txn, effects, table, bucket_id, key, kept, EMPTY)
+            return any(kept.is_corrupt for _, kept in found)
+
+        return self.records.submit(job, frees_space=True)
+
+    def mend(
+        self, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
+    ) -> Deferred[None]:
+        """Repair the corrupt rows of a key with `record`, which the caller has merged from enough
+        other nodes.
+
+        The Deferred fails with `MissingChunks` if a chunk of the record is not on this disk.
+        Nothing has changed then.
+        """
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            whole = []
+            for table in TABLES:
+                kept = record_rows.look(txn, table, bucket_id, key)
+                if kept.is_corrupt:
+                    new = kept.record.merge(record, latest=latest)
+                    require_chunks(self.records.chunks, effects, kept.record, new)
+                    whole.append((table, kept, new))
+            for table, kept, new in whole:
+                restore_row(txn, effects, table, bucket_id, key, kept, new)
+
+        self.records.note_arrival(bucket_id, key, record)
+        return self.records.submit_versions((bucket_id, key), record.versions, [], job)
+
+    def leave_to_clients(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
+        """Mark the corrupt rows of a key as unrecoverable, so that a client may overwrite them."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            for table in TABLES:
+                kept = record_rows.look(txn, table, bucket_id, key)
+                if kept.is_corrupt and not kept.is_unrecoverable:
+                    hopeless = msgspec.structs.replace(kept, is_unrecoverable=True)
+                    record_rows.put_corrupted_row(
+                        txn, effects, table, bucket_id, key, hopeless, kept.record
+                    )
+
+        return self.records.submit(job, frees_space=True)
+
+    def restore_references(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
+        """Restore lost reference counts of the chunks that a key's record names."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            for table in TABLES:
+                accounting.restore_references(
+                    txn, record_rows.look(txn, table, bucket_id, key).record
+                )
+
+        return self.records.submit(job, frees_space=True)
+
+    def renew_hints(self, found: Sequence[tuple[bytes, bytes]]) -> Deferred[None]:
+        """Replace corrupt hints. `found` has the row of each, and the key that it is about."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            for row, key in found:
+                hints.rewrite_hint(txn, row, key)
+
+        return self.records.submit(job, frees_space=True)
+
+    def delete_hints(self, lost: Sequence[bytes]) -> Deferred[None]:
+        """Delete the corrupt hints in the rows `lost`. This node has no records for them."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            for row in lost:
+                hints.delete_corrupt_hint(txn, effects, row)
+
+        return self.records.submit(job, frees_space=True)
+
+    def delete_unnamed(self, places: Sequence[bytes]) -> Deferred[None]:
+        """Delete the bodies with the row keys `places`, unless a record names them."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            for place in places:
+                if not bodies.is_named(txn, place):
+                    txn.delete(bodies.BODIES, place)
+
+        return self.records.submit(job, frees_space=True)
+
+    def write_down(self, place: ScrubPosition) -> Deferred[None]:
+        """Store the position of the scrub."""
+        data = SCRUB_POSITION.encode(place)
+        return self.records.submit(
+            lambda txn, effects: accounting.write_fact(txn, accounting.SCRUBBING, data),
+            frees_space=True,
+        )

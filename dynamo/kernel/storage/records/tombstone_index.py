@@ -1,0 +1,56 @@
+"""An index of the owned records that can be purged: tombstones, and records with long contexts.
+
+With it the tombstone collector need not read all records. Table `graves` has a row for each of
+them, written in the same commit as the record. The row key is the one of the key index
+(`dynamo.kernel.storage.records.key_index.index_row`). The value is a format byte, the bucket id and
+the key. `meta` has the number of rows.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records import accounting, row_keys
+from dynamo.kernel.storage.records.key_index import index_row
+from dynamo.kernel.wire.row_codec import FORMAT
+
+GRAVES = "graves"
+COUNT = b"graves"
+_U64 = struct.Struct(">Q")
+
+
+def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new: Record) -> None:
+    """Update the index for a changed record, inside a job. `old` is None if the old row was
+    corrupt. `new` is `EMPTY` if the record was deleted."""
+    now = new.is_purgeable()
+    if old is not None and old.is_purgeable() == now:
+        return
+    where = index_row(bucket_id, key)
+    if old is None and (txn.get(GRAVES, where) is not None) == now:
+        return
+    if now:
+        txn.put(GRAVES, where, FORMAT + bucket_id + key)
+    else:
+        txn.delete(GRAVES, where)
+    accounting.write_fact(txn, COUNT, _U64.pack(max(0, count(txn) + (1 if now else -1))))
+
+
+def count(view: View) -> int:
+    """Return how many tombstones and records with long contexts this node owns."""
+    try:
+        held = accounting.read_fact(view, COUNT)
+    except Corrupt:
+        return 0
+    return 0 if held is None else int(_U64.unpack(held)[0])
+
+
+def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield the entries after the row `after`, in order, as row key, bucket id and key."""
+    for where, value in view.scan(GRAVES, after + b"\x00" if after else b""):
+        if value[:1] == FORMAT:
+            named = value[1:]
+            yield where, named[: row_keys.BASE_BYTES], named[row_keys.BASE_BYTES :]

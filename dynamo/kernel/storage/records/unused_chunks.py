@@ -1,0 +1,62 @@
+"""Deletes chunks that no record refers to any more.
+
+A disk may need some milliseconds to delete the file of a chunk, and a large object has thousands.
+Nothing can be committed meanwhile. So only a few chunks are deleted at a time, and waiting writes
+have their turn after them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.storage.disk.chunks import Chunks
+from dynamo.kernel.storage.disk.engine import Engine, Transaction
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+
+DELETED_AT_ONCE = 8
+"""Chunks that are deleted between two commits."""
+
+
+def in_turns(digests: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+    """Yield the chunks in groups that are small enough to be deleted between two commits."""
+    for at in range(0, len(digests), DELETED_AT_ONCE):
+        yield digests[at : at + DELETED_AT_ONCE]
+
+
+def delete_unused(
+    chunks: Chunks, uses: ChunkUses, digests: Sequence[bytes], txn: Transaction
+) -> list[bytes]:
+    """Delete those chunks that no record refers to, inside a job.
+
+    Return those that have to stay for now, because an upload or a download needs them.
+    """
+    unused = [digest for digest in digests if not accounting.references(txn, digest)]
+    used = {digest: None for digest in unused if uses.is_used(digest)}
+    for digest in unused:
+        if digest not in used:
+            chunks.delete(digest)
+    return list(used)
+
+
+async def set_aside_unused(
+    chunks: Chunks,
+    uses: ChunkUses,
+    digests: Sequence[bytes],
+    engine: Engine,
+    run_between_commits: Callable[[Callable[[], Any]], Deferred[Any]],
+) -> int:
+    """Set aside those chunks that no record, upload or download needs. Return their number."""
+
+    def move(some: Sequence[bytes]) -> int:
+        view = engine.view()
+        unused = [d for d in some if not (accounting.references(view, d) or uses.is_used(d))]
+        for digest in unused:
+            chunks.set_aside(digest)
+        return len(unused)
+
+    return sum([await run_between_commits(partial(move, some)) for some in in_turns(digests)])

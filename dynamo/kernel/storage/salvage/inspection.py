@@ -1,0 +1,153 @@
+"""Looks at the store's file before LMDB opens it, and changes nothing.
+
+Each start reads the heads of the file, the small tables, and the beginning of the others. It reads
+every page if the file is small or too short, or if the last process has met damage.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from itertools import islice
+
+import attrs
+
+from dynamo.errors import Corrupt
+from dynamo.kernel.storage.disk.lmdb_file import Gap, Head, LmdbFile
+from dynamo.kernel.storage.disk.lmdb_pages import TREE
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.key_index import CHANGED, CHANGES
+from dynamo.kernel.storage.state import layout_store, node_state
+from dynamo.kernel.wire.row_codec import META
+
+SMALL_BYTES = 8 << 20
+"""A file up to this size is read completely at each start."""
+
+SMALL_TABLES = ("meta", "buckets", CHANGES)
+"""The tables that a node reads completely when it starts."""
+
+SAMPLE_ROWS = 16
+"""The number of references to chunks that are read. Of other tables it is the first row."""
+
+VITAL = (
+    node_state.ACTOR,
+    node_state.ACTORS_KEY,
+    node_state.CLUSTER,
+    node_state.COPIES,
+    node_state.IDENTITY,
+    node_state.INCARNATION,
+    accounting.ACTOR_EPOCH,
+    accounting.FLOOR,
+    accounting.GIVEN,
+    layout_store.LAYOUT_ROW,
+    layout_store.PROMISE_ROW,
+    layout_store.FORGOT_ROW,
+)
+"""The rows of `meta` that a node cannot do without, and that nothing else repairs."""
+
+
+@attrs.define
+class Inspection:
+    """The state of a store's file."""
+
+    damage: str = ""
+    """The first damage that was found, as a clause. Empty if there is none."""
+
+    meta: dict[bytes, bytes] = attrs.field(factory=dict)
+    """The rows of `meta` that can be read."""
+
+    chunks: list[bytes] = attrs.field(factory=list)
+    """Some of the chunks that records name."""
+
+    commit: int = 0
+
+    missing_bytes: int = 0
+    """By how much the file is shorter than its last commit says. LMDB itself may leave out unused
+    pages at the end."""
+
+    is_foreign: bool = False
+    """True if another kind of LMDB has written the file, so that nothing is known."""
+
+    def fact(self, row: bytes) -> bytes:
+        """Return a value of `meta`, or b"" if it is missing or corrupt."""
+        try:
+            return bytes(META.unseal(row, self.meta.get(row, b"")))
+        except Corrupt:
+            return b""
+
+
+def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
+    """Return the state of the file `path`. Raises `OSError` if it cannot be opened."""
+    if not os.path.lexists(path):
+        return Inspection("it is missing")
+    with closing(LmdbFile(path)) as file:
+        if file.is_foreign:
+            return Inspection(is_foreign=True)
+        if not file.heads:
+            return Inspection("its first pages cannot be read" if file.size else "it is empty")
+        head = file.heads[0]
+        missing = max(head.pages * file.page_bytes - file.size, 0)
+        found = Inspection(commit=head.commit, missing_bytes=missing)
+        is_thorough = is_suspect or missing > 0 or file.size <= SMALL_BYTES
+        gaps = _read_tables(file, head, found, is_thorough)
+        if len(file.heads) < 2:
+            found.damage = "one of its first two pages cannot be read"
+        elif head.commit - file.heads[1].commit > 1:
+            found.damage = "its first two pages disagree"
+        elif gaps:
+            found.damage = gaps[0].why
+        elif is_thorough:
+            found.damage = _fault_of(lambda: file.check_free_pages(head))
+        if found.damage and missing:
+            found.damage = f"it has only {file.size} of its {file.size + missing} bytes"
+        return found
+
+
+def read_catalog(file: LmdbFile, head: Head, gaps: list[Gap]) -> dict[str, bytes]:
+    """Return the tree of each table by its name. Add to `gaps` if they cannot be read."""
+    trees = {name.decode(errors="replace"): tree for name, tree in file.rows(head.catalog, gaps)}
+    if all(name.isidentifier() and len(tree) == TREE.size for name, tree in trees.items()):
+        return trees
+    gaps.append(Gap(b"", None, "the list of its tables is garbage"))
+    return {}
+
+
+def sound_rows(
+    file: LmdbFile, table: str, tree: bytes, gaps: list[Gap]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows of a table. Those that are corrupt and would stop a start count as gaps."""
+    for row, data in file.rows(tree, gaps):
+        try:
+            if table == CHANGES:
+                CHANGED.decode(data)
+            elif table == "meta" and row in VITAL:
+                META.unseal(row, data)
+        except Corrupt:
+            gaps.append(Gap(row, row + b"\x00", f"a row of its table {table} is corrupt"))
+        else:
+            yield row, data
+
+
+def _read_tables(file: LmdbFile, head: Head, found: Inspection, is_thorough: bool) -> list[Gap]:
+    gaps: list[Gap] = []
+    for table, tree in read_catalog(file, head, gaps).items():
+        rows = sound_rows(file, table, tree, gaps)
+        if table == "meta":
+            found.meta = dict(rows)
+        elif table == "refs":
+            found.chunks = [row for row, _ in islice(rows, SAMPLE_ROWS)]
+        else:
+            next(rows, None)
+        if table in SMALL_TABLES or is_thorough:
+            while not gaps and next(rows, None):
+                pass
+    return gaps
+
+
+def _fault_of(check: Callable[[], None]) -> str:
+    try:
+        check()
+    except Corrupt as error:
+        return str(error)
+    return ""

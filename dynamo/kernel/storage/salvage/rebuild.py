@@ -1,0 +1,409 @@
+"""Builds a new store from what can be read of a damaged one.
+
+The result is like a disk that was put back to an earlier state, which a node knows how to treat. It
+starts a new actor epoch, counts its votes as forgotten, and copies from the other owners what it
+lacks. If it has lost its own identity, it joins like a node with an empty disk.
+
+1. The rows that the trees of the file still lead to are copied.
+2. The other pages are searched for rows that are missing. A row's checksum tells its table. These
+   *strays* may be out of date. So a stray record counts only if the key index confirms it. If the
+   index is lost too, it counts only where no other node has a copy.
+3. Indexes, references and sizes are derived from the records again.
+4. A copy for other nodes whose hints are lost gets a new one. A hint without a record is deleted.
+
+If the only copy of a record is lost and the index has its name, a corrupt row takes its place. So a
+read of the file fails, and does not claim that there is no such file.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from operator import attrgetter
+
+import attrs
+
+from dynamo.errors import Corrupt
+from dynamo.features.feed.storage.logs import FEEDS
+from dynamo.kernel.merkle import fingerprint
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, TABLES, Engine, Transaction, View
+from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.storage.records import (
+    accounting,
+    bodies,
+    hints,
+    key_index,
+    record_rows,
+    row_keys,
+    tombstone_index,
+)
+from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.key_index import CHANGES, PLACES, IndexEntry
+from dynamo.kernel.storage.records.record_rows import HELD
+from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
+from dynamo.kernel.wire.row_codec import (
+    BODY,
+    CORRUPTED_ROWS,
+    PACKED_FORMAT,
+    RECORD_ROWS,
+    ROW_FORMAT,
+    STATE,
+    CorruptedRow,
+)
+
+DERIVED = ("refs", tombstone_index.GRAVES, FEEDS)
+"""The tables that are not copied. The readers of feeds look at all files of a new log."""
+
+BATCH_ROWS = 4000
+"""Rows in one commit."""
+
+BODY_ROWS = 500
+"""Rows in one commit if they may be bodies, which have up to 64 KiB."""
+
+NAMES_MAX = 100_000
+"""The number of files that are named as lost, and as uncertain."""
+
+EVERYTHING = Gap(b"", None, "")
+
+
+@attrs.define
+class RebuildOutcome:
+    """The outcome of a rebuild. Files are named by bucket and key."""
+
+    records: int = 0
+    """The number of records in the new store."""
+
+    lost: int = 0
+    """The number of records that are known to be missing, and that had no other copy."""
+
+    uncertain: int = 0
+    """The number of records that come from strays that nothing confirms."""
+
+    lost_names: list[str] = attrs.field(factory=list)
+    uncertain_names: list[str] = attrs.field(factory=list)
+
+    has_unknown: bool = False
+    """True if more records may be missing, whose names are lost too."""
+
+    has_lost_buckets: bool = False
+    """True if states of buckets and access keys may be missing or out of date."""
+
+
+@attrs.define
+class Rebuild:
+    """The copy of the damaged `file`, which is None if there is none, into the empty `engine`."""
+
+    file: LmdbFile | None
+    engine: Engine
+
+    is_alone: bool
+    """True if the cluster has no other member."""
+
+    copies: int
+    """The number of copies in buckets that ask for none."""
+
+    losses: RebuildOutcome = attrs.field(factory=RebuildOutcome)
+    meta: dict[bytes, bytes] = attrs.field(factory=dict)
+    """The rows of `meta` that can be read. The caller decides which of them the new store gets."""
+
+    stray_meta: list[tuple[bytes, bytes]] = attrs.field(factory=list)
+    gaps: dict[str, list[Gap]] = attrs.field(factory=lambda: defaultdict(list))
+    _buckets: dict[bytes, Bucket] = attrs.field(factory=dict)
+    _ranges: row_keys.Ranges = attrs.field(factory=row_keys.Ranges)
+    _unconfirmed: set[bytes] = attrs.field(factory=set)
+    """The row keys of the records that come from strays which the index does not confirm."""
+
+    _targets: list[bytes] = attrs.field(factory=list)
+    """The ids of the targets of hints whose names are still known."""
+
+    _is_behind: bool = False
+    """True if the file may have had a later commit than the one that is copied."""
+
+    def complete(self) -> None:
+        """Do steps 2 to 4 with the copied rows. Raises `StorageFault`."""
+        self._in_batches(list(self._rows(CHANGES)), _apply_changes)
+        if self.file is not None and any(self.gaps.values()):
+            self._in_batches(self.file.stray_rows(), self._take_stray, BODY_ROWS)
+        for row, data in self._rows("buckets"):
+            with suppress(Corrupt):
+                bucket = STATE.decode(row, data)
+                self._buckets[bucket.bucket_id] = bucket
+        self._in_batches(self._rows(PLACES), self._check_entry)
+        is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
+        if is_index_lost and self.gaps["records"]:
+            self._in_batches(self._rows(bodies.BODIES, BODY_ROWS), self._check_body, BODY_ROWS)
+        self._derive_all("records")
+        self._targets = [
+            hints.target_id_of(name)
+            for row, name in self.meta.items()
+            if row == hints.TARGET_PREFIX + hints.target_id_of(name)
+        ]
+        self._in_batches(self._rows(hints.HINTS), self._check_hint)
+        self._derive_all(HELD)
+        self.losses.has_unknown = self._is_behind or (is_index_lost and bool(self.gaps["records"]))
+        self.losses.has_lost_buckets = bool(self.gaps["buckets"])
+
+    def copy_tables(self) -> None:
+        """Copy the rows that the trees lead to, and note the gaps. Raises `StorageFault`."""
+        file, trees = self.file, {}
+        for head in file.heads if file else ():
+            assert file is not None
+            # LMDB keeps all pages of the commit before the last one.
+            if trees := read_catalog(file, head, []):
+                self._is_behind = head.commit - file.heads[-1].commit != 1
+                break
+        if file is None or "meta" not in trees:
+            self.gaps.update({table: [EVERYTHING] for table in TABLES})
+            return
+        for table in TABLES:
+            if table in trees and table not in DERIVED:
+                rows = sound_rows(file, table, trees[table], self.gaps[table])
+                if table == "meta":
+                    self.meta = dict(rows)
+                    continue
+                size = BODY_ROWS if table == bodies.BODIES else BATCH_ROWS
+                self._in_batches(rows, partial(_copy_row, table), size)
+
+    def _take_stray(self, txn: Transaction, row: bytes, data: bytes) -> None:
+        if not 0 < len(row) <= KEY_BYTES_MAX:
+            return
+        if self.gaps["meta"] and _may_be_fact(row, data):
+            self.stray_meta.append((row, data))
+        if self.gaps[PLACES] == [EVERYTHING] and not (self.is_alone or self.copies == 1):
+            return  # Nothing could confirm a record.
+        for table, take in (
+            ("records", self._take_record),
+            (bodies.BODIES, _take_body),
+            ("buckets", self._take_bucket),
+        ):
+            if self._is_in_gap(table, row):
+                with suppress(Corrupt):
+                    take(txn, row, data)
+                    return
+
+    def _take_record(self, txn: Transaction, row: bytes, data: bytes) -> None:
+        if not data and len(row) == row_keys.BASE_BYTES + row_keys.SEGMENT + 1:
+            txn.put("records", row, data)  # A marker.
+            return
+        record = RECORD_ROWS["records"].decode(row, data)
+        there = txn.get("records", row)
+        if there is not None and row not in self._unconfirmed:
+            return
+        if self._is_confirmed(txn, row, record):
+            self._unconfirmed.discard(row)
+        else:
+            self._unconfirmed.add(row)
+            if there is not None:
+                other = RECORD_ROWS["records"].decode(row, there)
+                record = other.merge_own(record, may_be_latest=True)
+        form = PACKED_FORMAT if bodies.is_separated(record) else ROW_FORMAT
+        txn.put("records", row, RECORD_ROWS["records"].encode(row, record, form))
+
+    def _is_confirmed(self, view: View, row: bytes, record: Record) -> bool:
+        """Return True if the key index has the fingerprint of this record."""
+        where = key_index.index_row(row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :])
+        entry = _entry(view, where)
+        is_equal = entry is not None and entry.fingerprint == fingerprint(where, record)
+        return is_equal and not self.gaps[CHANGES]
+
+    def _take_bucket(self, txn: Transaction, row: bytes, data: bytes) -> None:
+        bucket, there = STATE.decode(row, data), txn.get("buckets", row)
+        if self.is_alone:
+            merged = bucket if there is None else STATE.decode(row, there).merge(bucket)
+            txn.put("buckets", row, STATE.encode(row, merged))
+
+    def _check_entry(self, txn: Transaction, where: bytes, data: bytes) -> None:
+        """Deal with an entry of the key index if its record is missing."""
+        entry = _entry(txn, where)
+        if entry is not None and key_index.index_row(entry.bucket_id, entry.key) == where:
+            row = row_keys.row(entry.bucket_id, entry.key)
+            if txn.get("records", row) is not None:
+                row_keys.mark(txn, "records", entry.bucket_id, entry.key)
+                return
+            if self._is_in_gap("records", row):
+                self._lose(txn, entry.bucket_id, entry.key)
+                return
+        txn.delete(PLACES, where)
+
+    def _check_body(self, txn: Transaction, place: bytes, data: bytes) -> None:
+        """Learn the name of a missing record from its body, unless that is a stray."""
+        table, row = bodies.record_of(place)
+        bucket_id, key = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
+        is_named = table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
+        if is_named and txn.get(table, row) is None and not self._is_in_gap(bodies.BODIES, place):
+            self._lose(txn, bucket_id, key)
+
+    def _lose(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
+        """Leave a record to the other owners. If there are none, put a corrupt row in its place."""
+        if self._is_only_copy(bucket_id):
+            row = row_keys.mark(txn, "records", bucket_id, key)
+            txn.put("records", row, CORRUPTED_ROWS["records"].encode(row, CorruptedRow(EMPTY, b"")))
+            return
+        _forget(txn, bucket_id, key)
+
+    def _check_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
+        """Delete a hint if the name of its target is lost, or its record."""
+        place = hints.place_of(row, data)
+        is_needed = place is None  # The scrub finds the key of a corrupt hint.
+        for table in RECORD_ROWS:
+            if place and txn.get(table, row_keys.row(*place)) is not None:
+                row_keys.mark(txn, table, *place)
+                is_needed = True
+        if not (is_needed and row.startswith(tuple(self._targets))):
+            txn.delete(hints.HINTS, row)
+
+    def _accept_held(self, txn: Transaction, bucket_id: bytes, key: bytes) -> bool:
+        """Return True if a copy for other nodes stays. It has a hint then.
+
+        It may be the only copy of an acknowledged write. Without a hint, nobody would get it.
+        """
+        if hints.has_hint_for(txn, self._targets, bucket_id, key):
+            return True
+        if self.gaps[HELD] and bucket_id not in self._buckets and not self.gaps["buckets"]:
+            # It is the rest of a long key whose beginning is lost, or its bucket is gone.
+            txn.delete(HELD, row_keys.row(bucket_id, key))
+            return False
+        hints.put_hint(txn, CommitEffects(), hints.UNKNOWN_TARGET, bucket_id, key)
+        return True
+
+    def _derive_all(self, table: str) -> None:
+        for row, data in self._rows(table):
+            if not data:
+                self._ranges.add(row)
+        self._in_batches(self._rows(table), partial(self._derive, table))
+
+    def _derive(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
+        """Check a record, and add it to all that is derived from records."""
+        if not data:
+            return
+        bucket_id, head = self._ranges.origin(row[: row_keys.BASE_BYTES])
+        key = head + row[row_keys.BASE_BYTES :]
+        kept = record_rows.look_whole(txn, table, bucket_id, key)
+        if table == "records" and not self._accept(txn, bucket_id, key, kept):
+            return
+        if table == HELD and not self._accept_held(txn, bucket_id, key):
+            return
+        for digest in sorted(kept.record.chunk_digests()):
+            accounting.change_references(txn, digest, 1)
+        if table == "records" and not kept.is_corrupt:
+            effects = CommitEffects()
+            key_index.update_index(effects, bucket_id, key, EMPTY, kept.record)
+            for where, entry, _ in effects.moved:
+                if _entry(txn, where) != entry:
+                    key_index.put_row(txn, where, entry)
+            tombstone_index.note(txn, bucket_id, key, EMPTY, kept.record)
+            accounting.count_change(effects, bucket_id, key, EMPTY, kept.record)
+            accounting.add_up(txn, effects.sizes)
+            self.losses.records += 1
+
+    def _accept(
+        self, txn: Transaction, bucket_id: bytes, key: bytes, kept: record_rows.StoredRecord
+    ) -> bool:
+        """Return True if an owned record stays in the new store. Count it if it is not sound."""
+        losses, is_only = self.losses, self._is_only_copy(bucket_id)
+        is_lost = kept.is_corrupt
+        if self.gaps["records"] and bucket_id not in self._buckets and not is_only:
+            # It may be the rest of a long key whose beginning is lost.
+            _forget(txn, bucket_id, key)
+            return False
+        if row_keys.row(bucket_id, key) in self._unconfirmed:
+            where = key_index.index_row(bucket_id, key)
+            entry = _entry(txn, where)
+            is_indexed = not (self.gaps[CHANGES] or self._is_in_gap(PLACES, where))
+            if entry is None and (is_indexed or not is_only):
+                _forget(txn, bucket_id, key)
+                return False
+            if not is_only or (
+                is_indexed and entry and entry.fingerprint != fingerprint(where, kept.record)
+            ):
+                self._lose(txn, bucket_id, key)
+                is_lost = True
+            elif not (is_indexed or is_lost) and kept.record.versions:
+                losses.uncertain += 1
+                self._name(losses.uncertain_names, bucket_id, key)
+        elif kept.is_unmarked and not is_only:
+            self._lose(txn, bucket_id, key)
+        if is_lost and is_only:
+            losses.lost += 1
+            self._name(losses.lost_names, bucket_id, key)
+        return not is_lost or (kept.is_corrupt and not kept.is_unmarked)
+
+    def _name(self, names: list[str], bucket_id: bytes, key: bytes) -> None:
+        bucket = self._buckets.get(bucket_id)
+        if len(names) < NAMES_MAX:
+            file = key.partition(b"\0")[0].decode(errors="replace")
+            names.append(f"{bucket.name if bucket else '(unknown bucket)'}/{file}")
+
+    def _is_only_copy(self, bucket_id: bytes) -> bool:
+        bucket = self._buckets.get(bucket_id)
+        return self.is_alone or ((bucket and bucket.properties.n) or self.copies) == 1
+
+    def _is_in_gap(self, table: str, row: bytes) -> bool:
+        gaps = self.gaps[table]
+        at = bisect_right(gaps, row, key=attrgetter("start"))
+        return at > 0 and gaps[at - 1].has(row)
+
+    def _rows(self, table: str, size: int = BATCH_ROWS) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows of a table of the new store. Commits may change it meanwhile."""
+        start = b""
+        while rows := list(islice(self.engine.view().scan(table, start), size)):
+            yield from rows
+            start = rows[-1][0] + b"\x00"
+
+    def _in_batches(
+        self,
+        rows: Iterable[tuple[bytes, bytes]],
+        work: Callable[[Transaction, bytes, bytes], None],
+        size: int = BATCH_ROWS,
+    ) -> None:
+        """Call `work` for each row, in commits of `size` rows."""
+        rest = iter(rows)
+
+        @frees_space
+        def job(txn: Transaction) -> None:
+            for row, data in batch:
+                work(txn, row, data)
+
+        while batch := list(islice(rest, size)):
+            sole_outcome(self.engine.commit([job]))
+
+
+def _copy_row(table: str, txn: Transaction, row: bytes, data: bytes) -> None:
+    if 0 < len(row) <= KEY_BYTES_MAX:
+        txn.put(table, row, data)
+
+
+def _apply_changes(txn: Transaction, number: bytes, data: bytes) -> None:
+    for entry in key_index.CHANGED.decode(data):
+        key_index.put_row(txn, key_index.index_row(entry.bucket_id, entry.key), entry)
+    txn.delete(CHANGES, number)
+
+
+def _take_body(txn: Transaction, row: bytes, data: bytes) -> None:
+    """Keep a stray body. It never changes, and the scrub deletes it if no record names it."""
+    BODY.unseal(row, data)
+    txn.put(bodies.BODIES, row, data)
+
+
+def _may_be_fact(row: bytes, data: bytes) -> bool:
+    """Return True for rows of `meta` with a plain name. The caller verifies them."""
+    return len(row) < 32 and row.replace(b" ", b"").isalnum() and data[:1] == ROW_FORMAT
+
+
+def _entry(view: View, where: bytes) -> IndexEntry | None:
+    try:
+        return key_index.read_row(where, view.get(PLACES, where) or b"")
+    except Corrupt:
+        return None
+
+
+def _forget(txn: Transaction, bucket_id: bytes, key: bytes) -> None:
+    txn.delete("records", row_keys.row(bucket_id, key))
+    txn.delete(PLACES, key_index.index_row(bucket_id, key))

@@ -1,0 +1,191 @@
+"""Puts a rebuilt store in the place of a damaged one, and keeps the damaged file with a report.
+
+The new store is made in a folder of its own, and takes the place of the old one in one step. So a
+process that ends meanwhile leaves the damaged store, and the next start begins again.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+import attrs
+
+from dynamo.errors import Corrupt, StorageFull
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.files import bytes_free, is_full, sync_directory, write_durably
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
+from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
+from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, REPORT
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.storage.records import accounting, chunk_references, hints, tombstone_index
+from dynamo.kernel.storage.salvage.rebuild import Rebuild, RebuildOutcome
+from dynamo.kernel.storage.state import layout_store, node_state, store_format
+from dynamo.kernel.wire.row_codec import LAYOUT, META, ROW_FORMAT
+from dynamo.text.phrases import spoken_count, spoken_size
+
+WORK_FOLDER = "rebuilding"
+
+DERIVED = (
+    accounting.TOTALS,
+    accounting.SIZE,
+    accounting.DOUBTFUL,
+    accounting.SCRUBBING,
+    tombstone_index.COUNT,
+    hints.COUNT_PREFIX,
+    chunk_references.PENDING,
+    chunk_references.DIGESTS,
+    store_format.PREFIX,
+    node_state.FILE,
+)
+"""The beginnings of the rows of `meta` that describe the old store, and are not copied."""
+
+HARMLESS = (node_state.CLUSTER, node_state.REMEMBERED_KEY, layout_store.OUT_ROW)
+"""The rows of `meta` that are of use without the others, even if they are out of date."""
+
+
+@attrs.frozen(kw_only=True)
+class Circumstances:
+    """The things that a rebuild cannot learn from the damaged file."""
+
+    damage: str
+    """The damage, as a clause."""
+
+    is_alone: bool
+    """True if the cluster has no other member."""
+
+    copies: int
+    """The number of copies in buckets that ask for none."""
+
+    actor_epoch: int
+    """A number of an actor epoch that was never used."""
+
+    facts: dict[bytes, bytes]
+    """Values for `meta` that are known from elsewhere, in case the file has lost them."""
+
+
+def replace_store(folder: Path, given: Circumstances) -> tuple[str, bool]:
+    """Rebuild the store in `folder`, which the caller has locked.
+
+    Return what people have to be told, and True if data may be lost for good. Raises `StorageFault`
+    or `OSError`, and has changed nothing then.
+    """
+    data, work = folder / DATA_FILE, folder / WORK_FOLDER
+    aside = next(path for n in count(1) if not (path := folder / f"{DAMAGED}{n}").exists())
+    shutil.rmtree(work, ignore_errors=True)
+    try:
+        losses = _rebuild(data, work, given)
+        told, is_loss = _summary(losses, given, aside, data.exists())
+        aside.mkdir()
+        write_durably(str(aside / REPORT), f"{told}\n".encode())
+        if is_loss:
+            write_durably(str(aside / LOST_FILES), _names(losses).encode())
+        _swap(data, work / DATA_FILE, aside / DATA_FILE)
+    except (StorageFull, OSError) as error:
+        if isinstance(error, OSError) and not is_full(error.errno):
+            raise
+        shutil.rmtree(work, ignore_errors=True)
+        size = data.stat().st_size if data.exists() else 0
+        raise StorageFull(
+            f"{data} is damaged: {given.damage}. This node can rebuild it, but needs up to "
+            f"{spoken_size(size + (1 << 20))} for that, and {spoken_size(bytes_free(str(folder)))} "
+            "are free. Make room, or copy the data directory to a larger disk."
+        ) from error
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
+    return told, is_loss
+
+
+def _rebuild(data: Path, work: Path, given: Circumstances) -> RebuildOutcome:
+    with ExitStack() as stack:
+        file = stack.enter_context(closing(LmdbFile(str(data)))) if data.exists() else None
+        engine = stack.enter_context(closing(LmdbEngine(work)))
+        rebuild = Rebuild(file, engine, given.is_alone, given.copies)
+        rebuild.copy_tables()
+        finish_store(rebuild, given)
+        return rebuild.losses
+
+
+def finish_store(rebuild: Rebuild, given: Circumstances) -> None:
+    """Make a store that a node can start on of the rows that a rebuild has copied."""
+    rebuild.complete()
+    sole_outcome(rebuild.engine.commit([frees_space(partial(_write_state, rebuild, given))]))
+
+
+def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> None:
+    """Store what the node knows of itself. If a part of that is lost, the node joins anew."""
+    found = dict([*rebuild.stray_meta, *rebuild.meta.items()])
+    number = store_format.format_in(found)
+    store_format.check_format(number, [])
+    # If the format is lost, the rows may be of any that this release knows.
+    store_format.raise_format(txn, max(number or max(store_format.FORMATS), store_format.USUAL))
+    for row, said in given.facts.items():
+        accounting.write_fact(txn, row, said)
+    is_whole = not rebuild.gaps["meta"]
+    for row, data in found.items():
+        if (is_whole and not row.startswith(DERIVED)) or row.startswith(hints.TARGET_PREFIX):
+            txn.put("meta", row, data)
+        elif row in HARMLESS and (row in rebuild.meta or row not in given.facts):
+            with suppress(Corrupt):
+                accounting.write_fact(txn, row, bytes(META.unseal(row, data)))
+    accounting.start_actor_epoch(txn, given.actor_epoch)
+    layout = accounting.read_fact(txn, layout_store.LAYOUT_ROW)
+    if layout is not None and not given.is_alone:
+        accounting.write_fact(txn, node_state.REFILL, ROW_FORMAT)
+        layout_store.note_forgot(txn, LAYOUT.decode(layout).version + 1)
+
+
+def _swap(data: Path, new: Path, kept: Path) -> None:
+    if data.exists():
+        try:
+            os.link(data, kept)
+        except OSError:
+            data.rename(kept)  # Some file systems have no links.
+    sync_directory(str(kept.parent))
+    sync_directory(str(data.parent))
+    new.replace(data)
+    sync_directory(str(data.parent))
+
+
+def _summary(
+    losses: RebuildOutcome, given: Circumstances, aside: Path, is_kept: bool
+) -> tuple[str, bool]:
+    """Return the report on a rebuild, and True if data may be lost for good."""
+    told = [
+        f"{aside.parent / DATA_FILE} was damaged: {given.damage}.",
+        f"The node has built a new store, with {spoken_count(losses.records, 'record')} of files.",
+    ]
+    bad = []
+    if losses.lost:
+        bad.append(f"It has lost the only copy of {spoken_count(losses.lost, 'file')}.")
+    if losses.uncertain:
+        bad.append(
+            f"It has found {spoken_count(losses.uncertain, 'file')} only in loose pages. Such a "
+            "file may be in an earlier state, or may have been deleted."
+        )
+    if losses.lost or losses.uncertain:
+        bad.append(f"{aside / LOST_FILES} has the names.")
+    if losses.has_unknown and (given.is_alone or given.copies == 1):
+        bad.append("Other files or their latest changes may be lost, whose names are not known.")
+    if losses.has_lost_buckets and given.is_alone:
+        bad.append(
+            "Buckets and access keys may be lost or in an earlier state, so check them. A bucket "
+            "that is made again may have its files again."
+        )
+    if not given.is_alone:
+        told.append("It gets the files that it lacks from the other members, if they have a copy.")
+    elif not bad:
+        told.append("No file is lost.")
+    kept = [f"The damaged file is kept in {aside}."] if is_kept else []
+    return " ".join([*told, *bad, *kept]), bool(bad)
+
+
+def _names(losses: RebuildOutcome) -> str:
+    lines = [f"lost\t{name}\n" for name in dict.fromkeys(losses.lost_names)]
+    lines += [f"uncertain\t{name}\n" for name in dict.fromkeys(losses.uncertain_names)]
+    return "".join(lines)

@@ -1,0 +1,199 @@
+"""Reserved dots: this node's dots for writes that another node stores first.
+
+A coordinator that keeps no copy of a key asks an owner for a dot. The rules are in
+`dynamo.kernel.model.reservations`. A reservation changes no record and does not wait for the disk,
+so the answer is quick.
+
+Reserved dots are only in memory. So before its first reservation a process stores a marker. If it
+crashes, the next process finds the marker and starts a new actor epoch. It can then use none of the
+lost dots again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred, succeed
+
+from dynamo.errors import NoSuchBucket, NotReady
+from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts
+from dynamo.kernel.model.reservations import OPEN_MAX, Place, Reservations
+from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.peer_messages import ReserveReply
+from dynamo.log import make_logger
+
+log = make_logger()
+
+
+class Disowned(NotReady):
+    """A context or record names dots of this node that it never gave out."""
+
+
+@attrs.define(eq=False)
+class DotReserver:
+    """The dots that one node has reserved for other nodes' writes."""
+
+    records: RecordStore
+
+    actor: Callable[[], str]
+    """Returns this node's own actor name."""
+
+    reservations: Reservations = attrs.field(factory=Reservations)
+
+    _marked: bool = False
+    """True if the marker is on disk."""
+
+    _waiting: list[Deferred[Any]] = attrs.field(factory=list)
+    """Callers of `renew` that wait for the new actor epoch."""
+
+    _last: int = 0
+    """The highest counter that this process has reserved."""
+
+    def ready(self) -> Deferred[Any]:
+        """Return a Deferred that fires when the marker is on disk, so that dots may be reserved."""
+        if self._marked:
+            return succeed(None)
+        marked = self.records.submit(
+            lambda txn, _: accounting.note_open_dots(txn), frees_space=True
+        )
+        return marked.addCallback(self._mark)
+
+    def reserve(
+        self,
+        place: Place,
+        write: bytes,
+        context: Context | None,
+        *,
+        more: Record | None = None,
+        latest: bool = False,
+    ) -> ReserveReply:
+        """Reserve a dot for a write. An empty `write` id stands for a delete that needs no dot.
+
+        `context` is what the client has read, or None to replace everything stored here. `more` is
+        the other owners' record, if this node has lost its own. Call this only after `ready` has
+        fired.
+
+        Raises `NoSuchBucket`, `Corrupt` or `Overloaded`. Raises `Disowned` if this node needs a new
+        actor epoch. The caller then waits for `renew` and tries again.
+        """
+        bucket_id, _ = place
+        if bucket_id in self.records.deleted_buckets:
+            raise NoSuchBucket(self.records.deleted_buckets[bucket_id])
+        held, is_lost = self.records.read_replaced(*place, whole=False)
+        min_counter, stamp = accounting.min_dot(self.records.engine.view(), self.actor())
+        known = held.merge(more or EMPTY, latest=latest)
+        seen = context
+        if seen is None:
+            seen = join_contexts(known.context, self.reservations.claims(place, write))
+        stamp = max([stamp, *(version.stamp for version in known.versions)])
+        rest, made = known.without(seen, latest=latest), known.version_of(write)
+        if made is not None or rest.versions:
+            # Versions are published with their content.
+            known = self.records.read_replaced(*place)[0].merge(more or EMPTY, latest=latest)
+            if made is not None and write:
+                # This request is late or repeated, so it must replace nothing more.
+                return ReserveReply(made.actor, made.counter, stamp, known)
+            rest = known.without(seen, latest=latest)
+        if write in known.replaced:
+            # `rest` has the newest ones only, so this one may be missing there.
+            return ReserveReply("", 0, stamp, Record(replaced={write: known.replaced[write]}))
+        if not write and not is_lost:
+            return ReserveReply("", 0, stamp, rest)
+        dot = self._reserve_dot(place, write, held, context, min_counter)
+        if not write:
+            # Owners replace a lost record only by one with a history.
+            return ReserveReply("", 0, stamp, rest.merge(Record(dict([dot]))))
+        return ReserveReply(*dot, stamp, rest)
+
+    def _reserve_dot(
+        self,
+        place: Place,
+        write: bytes,
+        held: Record,
+        context: Context | None,
+        min_counter: int,
+    ) -> tuple[str, int]:
+        actor = self.actor()
+        self._require_given(actor, min_counter, join_contexts(held.context, context or {}))
+        if len(self.reservations) > OPEN_MAX // 2:
+            self.renew()
+        dot = self.reservations.reserve(
+            place,
+            write,
+            held,
+            context,
+            actor_epoch=accounting.actor_epoch_of(self.records.engine.view(), actor),
+            min_counter=min_counter,
+        )
+        self._gives(dot[1])
+        return dot
+
+    def _require_given(self, actor: str, min_counter: int, context: Context) -> None:
+        """Raise `Disowned` if a context names a dot that this node never gave out."""
+        view = self.records.engine.view()
+        last = max(min_counter, accounting.highest_counter(view, actor, context))
+        if last > max(accounting.given_counter(view), self._last):
+            raise Disowned(
+                f"A request or record names version {last} of {actor}, which never existed."
+            )
+
+    def settle(self, place: Place, held: Record) -> None:
+        """Forget the reservations of a key that its stored record `held` already contains."""
+        if self.reservations:
+            self.reservations.close_known(place, held)
+
+    def close(self) -> Deferred[Any]:
+        """Remove the marker if no dot is reserved. The next process then keeps this actor epoch."""
+        if not self._marked or self.reservations:
+            return succeed(None)
+        return self.records.submit(
+            lambda txn, _: accounting.note_no_open_dots(txn), frees_space=True
+        )
+
+    def _gives(self, counter: int) -> None:
+        """Remember that a dot with this counter was given out."""
+        self._last = max(self._last, counter)
+        if counter > accounting.given_counter(self.records.engine.view()):
+            noted = self.records.submit(
+                lambda txn, _: accounting.note_given(txn, counter), frees_space=True
+            )
+            noted.addErrback(
+                lambda f: log.error(
+                    "The counter of a reserved version was not stored. After its next start, this "
+                    "node takes a new name for its versions if necessary: {why}",
+                    why=f.value,
+                )
+            )
+
+    def _mark(self, _: object) -> None:
+        self._marked = True
+
+    def renew(self) -> Deferred[Any]:
+        """Start a new actor epoch and forget unused dots. The Deferred also fires if this fails."""
+        done: Deferred[Any] = Deferred()
+        self._waiting.append(done)
+        if len(self._waiting) == 1:
+            begun = self.records.submit(
+                lambda txn, _: accounting.next_actor_epoch(txn), frees_space=True
+            )
+            begun.addCallbacks(self._renewed, self._not_renewed).addCallback(self._tell)
+        return done
+
+    def _tell(self, _: object) -> None:
+        waiting, self._waiting = self._waiting, []
+        for done in waiting:
+            done.callback(None)
+
+    def _renewed(self, _: object) -> None:
+        actor_epoch = accounting.actor_epoch_of(self.records.engine.view(), self.actor())
+        self.reservations.forget(but=actor_epoch)
+
+    def _not_renewed(self, failure: Any) -> None:
+        log.error(
+            "This node could not take a new name for its versions. It tries again when it needs "
+            "one: {why}",
+            why=failure.value,
+        )

@@ -1,0 +1,60 @@
+"""Send errors between nodes as replies, and raise them again at the receiver."""
+
+from __future__ import annotations
+
+from dynamo.errors import (
+    BucketExists,
+    Corrupt,
+    DynamoError,
+    MissingChunks,
+    NoSuchBucket,
+    NotReady,
+    Overloaded,
+    PeerBroke,
+    PeerRefused,
+    QuorumNotMet,
+    StorageFault,
+    StorageFull,
+)
+from dynamo.kernel.wire.peer_messages import ErrorReply
+
+AGAIN = ErrorReply("again", "The answers to this batch are too large for one message.")
+"""Replaces a reply that did not fit into the message. The sender repeats the request in its next
+batch."""
+
+
+def encode_error(error: DynamoError) -> ErrorReply:
+    """Return the reply that stands for this error."""
+    if isinstance(error, MissingChunks):
+        return ErrorReply(error.code, str(error), digests=error.digests)
+    if isinstance(error, QuorumNotMet):
+        return ErrorReply(
+            error.code,
+            str(error),
+            numbers=(error.answered, error.needed),
+            texts=(error.operation, error.why),
+        )
+    if isinstance(error, Overloaded):
+        return ErrorReply(error.code, str(error), texts=(error.queue,))
+    if isinstance(error, BucketExists | NoSuchBucket):
+        return ErrorReply(error.code, str(error), texts=(error.bucket,))
+    return ErrorReply(error.code, str(error))
+
+
+def decode_error(peer: str, reply: ErrorReply) -> DynamoError:
+    """Return the error that a reply from `peer` stands for."""
+    if reply.code == MissingChunks.code:
+        return MissingChunks(reply.digests)
+    if reply.code == QuorumNotMet.code and len(reply.numbers) == 2 and len(reply.texts) == 2:
+        return QuorumNotMet(reply.texts[0], *reply.numbers, reply.texts[1])
+    if reply.code == Overloaded.code and reply.texts:
+        return Overloaded(f"{peer}'s {reply.texts[0]}")
+    if reply.code == PeerRefused.code:
+        return PeerRefused(peer, reply.detail)
+    for answer in (BucketExists, NoSuchBucket):
+        if reply.code == answer.code and reply.texts:
+            return answer(reply.texts[0])
+    for kind in (StorageFull, Corrupt, NotReady, StorageFault):
+        if reply.code == kind.code:
+            return kind(f"{peer}: {reply.detail}")
+    return PeerBroke(peer, reply.detail)

@@ -1,0 +1,1 @@
+"""The cluster as operators see it: members, problems, events, metrics and room."""

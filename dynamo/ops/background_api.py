@@ -1,0 +1,164 @@
+"""The background tasks of a host. An order concerns all of its processes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from dynamo.errors import NotReady
+from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.http.errors import Answer, NoSuchTask, json_answer
+from dynamo.http.openapi.operation import about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
+from dynamo.kernel.model.names import decode_path
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.write_headers import refuse_unheeded
+from dynamo.text.phrases import spoken_names
+
+
+class _Work(msgspec.Struct):
+    """The background work of one process."""
+
+    tasks: list[TaskStatus]
+    admission: ThrottleStatus
+
+
+@attrs.frozen
+class _Task(TaskStatus):
+    """A background task of a node."""
+
+    processes: dict[str, TaskStatus] | UnsetType = UNSET
+    """The part of each process, if the node has several."""
+
+
+class _Background(msgspec.Struct):
+    """The background tasks, and the share of time that they get."""
+
+    tasks: list[_Task]
+    admission: ThrottleStatus
+
+
+_ORDER = describe(
+    "Node",
+    path={"task": about(str, "The name of a task in `/v1/background`.")},
+    answers={200: _Task},
+    errors=(NoSuchTask,),
+)
+
+
+@attrs.define(eq=False)
+class BackgroundApi:
+    """The routes below `/v1/background`."""
+
+    runner: Runner
+    processes: OwnProcesses
+
+    def __attrs_post_init__(self) -> None:
+        runner = self.runner
+        self.processes.answer("background", self._tell_work)
+        for order in (runner.pause, runner.hurry, runner.resume):
+            self.processes.answer(order.__name__, partial(self._obey, order))
+
+    app = ApiRoutes()
+
+    @app.route("/v1/background", methods=["GET"])
+    @describe("Node", answers={200: _Background})
+    async def list_tasks(self, request: Request) -> Answer:
+        """List the background tasks of this node."""
+        works = _read_works(await self.processes.ask_all("background"))
+        by_task: dict[str, dict[str, TaskStatus]] = {}
+        for process, work in works.items():
+            for task in work.tasks:
+                by_task.setdefault(task.name, {})[process] = task
+        tightest = min((work.admission for work in works.values()), key=lambda each: each.share)
+        tasks = [_task_json(each) for each in by_task.values()]
+        return json_answer(_Background(tasks, tightest))
+
+    @app.route("/v1/background/<task>/pause", methods=["POST"])
+    @_ORDER
+    async def pause_task(self, request: Request, task: str) -> Answer:
+        """Stop a task until it is resumed or the node restarts."""
+        return await self._order(request, "pause", task)
+
+    @app.route("/v1/background/<task>/hurry", methods=["POST"])
+    @_ORDER
+    async def hurry_task(self, request: Request, task: str) -> Answer:
+        """Run a task without pauses until its work is done."""
+        return await self._order(request, "hurry", task)
+
+    @app.route("/v1/background/<task>/resume", methods=["POST"])
+    @_ORDER
+    async def resume_task(self, request: Request, task: str) -> Answer:
+        """Let a paused or hurried task run normally again."""
+        return await self._order(request, "resume", task)
+
+    async def _order(self, request: Request, order: str, encoded: str) -> Answer:
+        """Give an order about a task to all processes. Raise `NoSuchTask` if there is none."""
+        read_query(request, NO_PARAMETERS)
+        refuse_unheeded(request.head.fields)
+        name = decode_path(encoded.encode())
+        answers, silent = await self.processes.order_all(order, name)
+        if silent:
+            raise NotReady(
+                f"Not all processes of this node have confirmed the order: {spoken_names(silent)} "
+                "did not answer. Send it again."
+            )
+        tasks = {who: msgspec.json.decode(body, type=TaskStatus) for who, body in answers.items()}
+        return json_answer(_task_json(tasks))
+
+    async def _tell_work(self, _: str) -> bytes:
+        tasks = [self.runner.status(name) for name in self.runner.names]
+        return msgspec.json.encode(_Work(tasks, self.runner.throttle_status()))
+
+    async def _obey(self, order: Callable[[str], None], name: str) -> bytes:
+        if name not in self.runner.names:
+            raise NoSuchTask(name, self.runner.names)
+        order(name)
+        return msgspec.json.encode(self.runner.status(name))
+
+
+async def adopt_pauses(runner: Runner, processes: OwnProcesses) -> None:
+    """Pause what all other processes have paused. Call this once after a start.
+
+    A pause lasts until the whole node restarts, also if one of its processes does.
+    """
+    works = _read_works(await processes.ask(processes.others(), "background"))
+    paused = [{task.name for task in w.tasks if task.state == "paused"} for w in works.values()]
+    for name in runner.names:
+        if paused and all(name in names for names in paused):
+            runner.pause(name)
+
+
+def _read_works(answers: Mapping[str, bytes]) -> dict[str, _Work]:
+    return {who: msgspec.json.decode(body, type=_Work) for who, body in answers.items()}
+
+
+def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
+    """Return a task of the host. With several processes, `processes` has the part of each."""
+    parts = list(by_process.values())
+    if len(parts) == 1:
+        return _Task(**attrs.asdict(parts[0]))
+    return _Task(**attrs.asdict(_add_up(parts)), processes=dict(by_process))
+
+
+def _add_up(parts: Sequence[TaskStatus]) -> TaskStatus:
+    """Return a task as if one process did all of it. It is paused only if all have paused it."""
+    states = {part.state for part in parts}
+    left = [part.left for part in parts if part.left is not None]
+    ends = [part.seconds_left for part in parts if part.seconds_left is not None]
+    return TaskStatus(
+        parts[0].name,
+        "running" if "running" in states else "idle" if "idle" in states else "paused",
+        sum(part.done for part in parts),
+        sum(left) if left else None,
+        round(sum(part.rate for part in parts), 3),
+        max(ends, default=None),
+        max(part.guaranteed for part in parts),
+        any(part.hurried for part in parts),
+    )

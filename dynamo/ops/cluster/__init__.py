@@ -1,0 +1,1 @@
+"""The routes for members, health and changes of the ring."""

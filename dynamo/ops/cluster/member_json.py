@@ -1,0 +1,109 @@
+"""The JSON of nodes, which `GET /v1/cluster` and `GET /v1/events` both send."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, Literal
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from dynamo.kernel.hosts import index_of
+from dynamo.kernel.interfaces import Liveness, MemberStatus
+from dynamo.kernel.ring.recovery import Progress
+from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.ops.cluster.host_status import host_status
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import Moment
+
+
+class ProcessJson(msgspec.Struct):
+    """A process of a node. What it does not report, or while it is away, is null."""
+
+    name: str
+    api: str
+    """The address for clients."""
+
+    cluster: str
+    """The address for other nodes."""
+
+    zone: str
+    weight: float
+    liveness: Liveness
+    role: Literal["joining", "active", "leaving"]
+    incarnation: int
+    """It rises with every start, and whenever the member refutes a suspicion."""
+
+    objects: int
+    bytes: int
+    hints: int
+    """Copies that it keeps for owners that were away."""
+
+    last_heard: float | None
+    """Seconds since its last message, None for the node that answers."""
+
+    refill: Progress | None
+    """The recovery from a lost disk, None if nothing is missing."""
+
+    version: str | None
+    started: Moment | None
+    disk: DiskSpace | None
+    s3: str | None
+    """The address for S3."""
+
+    partitions: int
+    requests_per_second: float | None
+    p99: float | None
+    """Seconds in which 99 of 100 requests were answered."""
+
+    failed_last_hour: int | None
+
+
+class MemberJson(ProcessJson):
+    """A node, with the sums of its processes."""
+
+    processes: list[ProcessJson] | UnsetType = UNSET
+    """Only if it has several."""
+
+
+def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
+    """Return a node as it is sent to clients. If it has several processes, they are listed."""
+    parts = [member_json(process, ring) for process in processes]
+    if len(parts) == 1 and not index_of(processes[0].name):
+        return MemberJson(*msgspec.structs.astuple(parts[0]))
+    whole = MemberJson(*msgspec.structs.astuple(member_json(host_status(processes), ring)))
+    whole.partitions, whole.processes = sum(part.partitions for part in parts), parts
+    return whole
+
+
+def member_json(member: MemberStatus, ring: Ring) -> ProcessJson:
+    """Return a member as it is sent to clients. `ring` is the one that reads use."""
+    fields, traffic = attrs.asdict(member, recurse=False), member.traffic
+    del fields["traffic"], fields["started"]
+    return ProcessJson(
+        **fields,
+        started=None if member.started is None else timestamp(int(member.started * 1000)),
+        partitions=ring.partitions_owned(member.name) if ring.has_member(member.name) else 0,
+        requests_per_second=None if traffic is None else traffic.requests_per_second,
+        p99=None if traffic is None else traffic.p99,
+        failed_last_hour=None if traffic is None else traffic.failed_last_hour,
+    )
+
+
+def traffic_json(members: Collection[MemberJson]) -> dict[str, Any]:
+    """Return the traffic of the whole cluster, from the JSON of its members.
+
+    Members that do not tell their traffic are left out. `p99` is that of the slowest member.
+    """
+
+    def known(field: str) -> list[Any]:
+        return [value for member in members if (value := getattr(member, field)) is not None]
+
+    rates, failed = known("requests_per_second"), known("failed_last_hour")
+    return {
+        "requests_per_second": round(sum(rates), 2) if rates else None,
+        "p99": max(known("p99"), default=None),
+        "failed_last_hour": sum(failed) if failed else None,
+    }

@@ -1,0 +1,284 @@
+"""The API for operators: health, metrics, members, and the replicas of a key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial, reduce
+from typing import Any, Literal, Protocol
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from dynamo.errors import DynamoError
+from dynamo.features.multicore.metrics_pages import join_pages
+from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.features.versioning.rules.file_versions import is_delete_marker
+from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
+from dynamo.http.openapi.operation import Returned, describe
+from dynamo.http.request import Request
+from dynamo.http.shared_page import SharedPage
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import host_of, hosts_of, index_of
+from dynamo.kernel.interfaces import MemberStatus, RingChangeControl, RingChangeStatus
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.model.actors import short_names
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.names import (
+    decode_bucket,
+    decode_key,
+)
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.wire.peer_messages import InspectReply
+from dynamo.ops.cluster.host_status import group_by_host, host_status
+from dynamo.ops.cluster.member_json import host_json
+from dynamo.ops.cluster.operator_json import (
+    ClusterJson,
+    ComparedPartitionJson,
+    GossipJson,
+    HealthJson,
+    HeldVersionJson,
+    MemberEventJson,
+    PlacementJson,
+    RepairJson,
+    ReplicaJson,
+    RoomJson,
+)
+from dynamo.ops.cluster.ring_api import change_json
+from dynamo.ops.metrics.counters import Metrics
+from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.rest.object_response import timestamp
+
+TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
+
+
+class RoomSource(Protocol):
+    """The part of a node that knows the room of the cluster."""
+
+    async def report(self) -> RoomJson:
+        """Return the answer of `GET /v1/room`."""
+
+    async def count_for_metrics(self) -> None:
+        """Bring the metrics of the buckets up to date."""
+
+
+@attrs.define(eq=False)
+class OperatorApi:
+    """The routes for operators."""
+
+    cluster_name: str
+    view: Membership
+    coordinator: Coordinator
+    metrics: Metrics
+    why_not_ready: Callable[[], Problem | None]
+    """Returns the worst problem that keeps this node from serving clients, or None."""
+
+    processes: OwnProcesses
+
+    repair: Callable[[], Iterable[dict[str, Any]]]
+    """Returns the state of each partition in anti-entropy (`AntiEntropy.iter_reports`)."""
+
+    changing: RingChangeControl | None = None
+    """Control over changes of the ring, None if this node's ring is fixed."""
+
+    underway: Callable[[], RingChangeStatus] = RingChangeStatus
+    """Returns this node's progress with a change of the ring."""
+
+    access: Literal["open", "keys"] = "open"
+    """`keys` if clients of this node need an access key."""
+
+    warnings: Sequence[str] = ()
+    """Sentences about what strangers could do with this node."""
+
+    clock: Any = None
+    """The reactor, or a clock in its place for tests."""
+
+    room: RoomSource | None = None
+    _scraped: SharedPage = attrs.field(init=False)
+    _compared: SharedPage = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._scraped = SharedPage(self.clock, lambda: self.metrics.pieces())
+        self._compared = SharedPage(self.clock, self._comparisons)
+        self.processes.answer("repair", lambda _: self._compared.get())
+        self.processes.answer("metrics", lambda _: self._scraped.get())
+
+    app = ApiRoutes()
+
+    @app.route("/healthz", methods=["GET"])
+    @describe("Node", answers={200: HealthJson})
+    def check_health(self, request: Request) -> Answer:
+        """Check that the process is up."""
+        return json_answer(HealthJson("up", node=self._name(request)))
+
+    @app.route("/readyz", methods=["GET"])
+    @describe(
+        "Node",
+        answers={200: HealthJson, 503: Returned(HealthJson, "The node cannot serve clients now.")},
+    )
+    def check_readiness(self, request: Request) -> Answer:
+        """Check that the node can serve clients."""
+        why = self.why_not_ready()
+        if why is not None:
+            content = HealthJson("not ready", why.code, self._name(request))
+            if request.access.kind != "nobody":
+                content.detail = why.says
+            return json_answer(content, 503, [RETRY_AFTER])
+        return json_answer(HealthJson("ready", node=self._name(request)))
+
+    def _name(self, request: Request) -> str | UnsetType:
+        """Return the node's name for an answer, unless the client is a stranger."""
+        return UNSET if request.access.kind == "nobody" else host_of(self.view.name)
+
+    @app.route("/metrics", methods=["GET"])
+    @describe("Node", answers={200: Returned({"text/plain": str}, "Prometheus' text format.")})
+    async def get_metrics(self, request: Request) -> Answer:
+        """Get the metrics of this node."""
+        if self.room is not None:
+            await self.room.count_for_metrics()
+        me = self.view.name
+        if not any(
+            index_of(n) and host_of(n) == host_of(me) for n in (me, *self.view.layout.names())
+        ):
+            return Answer(200, TEXT, await self._scraped.get())
+        return Answer(200, TEXT, join_pages(await self.processes.ask_all("metrics"), me))
+
+    @app.route("/v1/room", methods=["GET"])
+    @describe("Cluster", answers={200: RoomJson})
+    async def get_room(self, request: Request) -> Answer:
+        """Get the used and the free room, the largest buckets, and a forecast."""
+        return json_answer({} if self.room is None else await self.room.report())
+
+    @app.route("/v1/cluster", methods=["GET"])
+    @describe("Cluster", answers={200: ClusterJson})
+    async def get_cluster(self, request: Request) -> Answer:
+        """Get all known nodes, and the change of the ring in progress."""
+        await self.view.refresh()
+        ring, hosts = self.view.ring, group_by_host(self.view.members())
+        content = ClusterJson(
+            cluster=self.cluster_name,
+            node=host_of(self.view.name),
+            process=self.view.name,
+            ring_version=ring.version,
+            members=[host_json(processes, ring) for processes in hosts.values()],
+            change=change_json(self.view, self.changing, self.underway()),
+            gossip=self._gossip(),
+            oldest_protocol=self.view.protocol.oldest,
+            access=self.access,
+            warnings=self.warnings,
+        )
+        return json_answer(content)
+
+    def _gossip(self) -> GossipJson:
+        view, gossip = self.view, self.view.gossip
+        return GossipJson(
+            health_score=gossip.health_score,
+            suspected=view.suspected_members(),
+            packets={f"{way} {kind}": n for (way, kind), n in sorted(gossip.packets.items())},
+            bytes=dict(gossip.bytes),
+            dropped=dict(gossip.dropped),
+            counts=gossip.counters,
+            events=[
+                MemberEventJson(timestamp(int(each.at * 1000)), each.member, each.event, each.cause)
+                for each in view.events
+            ],
+        )
+
+    @app.route("/v1/repair", methods=["GET"])
+    @describe("Node", answers={200: RepairJson})
+    async def get_repair(self, request: Request) -> Answer:
+        """Get the time at which each partition was last equal on all its owners."""
+        parts = (await self.processes.ask_all("repair")).values()
+        body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
+        return Answer(200, [(b"Content-Type", JSON)], body)
+
+    def _comparisons(self) -> Iterable[bytes]:
+        """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
+        before = b""
+        for report in self.repair():
+            owners, equal = hosts_of(report["owners"]), _time(report["last_equal"])
+            shown = ComparedPartitionJson(report["id"], owners, equal, report["differing"])
+            yield before + msgspec.json.encode(shown)
+            before = b","
+
+    @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
+    @describe("Cluster", answers={200: PlacementJson})
+    async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
+        """Get the owners of a file, and the versions that each node holds."""
+        name = decode_bucket(bucket)
+        file = decode_key(key)
+        partition, preference, replies = await self.coordinator.inspect(name, file)
+        is_latest = (await self.coordinator.find_bucket(name)).properties.conflicts == "latest"
+        actors: set[str] = set()
+        for reply in replies.values():
+            if not isinstance(reply, Exception):
+                record = _record_of([reply], is_latest)
+                actors.update(record.context)
+                for version in record.siblings():
+                    request.access.require_stored(name, file, version)
+        shown, hosts = short_names(actors), group_by_host(self.view.members())
+        replicas = [
+            _host_replica_json(host, hosts.get(host, ()), replies, shown, is_latest)
+            for host in hosts_of(replies)
+        ]
+        owners = hosts_of(preference.owners)
+        fallbacks = hosts_of(t.name for t in preference.targets if t.fallback_for)
+        stand_ins = [host for host in fallbacks if host not in owners]
+        return json_answer(PlacementJson(partition, owners, stand_ins, replicas))
+
+
+def _time(seconds: float | None) -> str | None:
+    return None if seconds is None else timestamp(int(seconds * 1000))
+
+
+def _record_of(replies: Sequence[InspectReply], is_latest: bool) -> Record:
+    """Return all that some replicas hold of a key, including what they keep for other owners."""
+    records = [record for reply in replies for record in (reply.owned, reply.held)]
+    return reduce(partial(Record.merge_own, may_be_latest=is_latest), records)
+
+
+def _host_replica_json(
+    host: str,
+    processes: Sequence[MemberStatus],
+    replies: Mapping[str, InspectReply | Exception],
+    names: Mapping[str, str],
+    is_latest: bool,
+) -> ReplicaJson:
+    """Return what a node holds of a key, or why it is not known.
+
+    `replies` has those of all members that were asked. `names` has the name to show for each actor.
+    """
+    asked = {name: reply for name, reply in replies.items() if host_of(name) == host}
+    liveness = host_status(processes).liveness if processes else "dead"
+    told = ReplicaJson(name=host, liveness=liveness)
+    if len(processes) > 1:
+        told.processes = list(asked)
+    if answers := [reply for reply in asked.values() if not isinstance(reply, Exception)]:
+        kept_for = hosts_of(owner for reply in answers for owner in reply.hint_for)
+        record = _record_of(answers, is_latest)
+        told.versions = _versions_json(record, names)
+        told.context = {names[actor]: n for actor, n in record.context.items()}
+        told.hint_for = [owner for owner in kept_for if owner != host]
+        told.last_exchange = _time(answers[0].exchanged)
+        return told
+    name, error = next(iter(asked.items()))
+    why = str(error) if isinstance(error, DynamoError) else "gave no answer in time"
+    if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
+        why = f"its process {index_of(name) + 1} is away"
+    told.error = why
+    return told
+
+
+def _versions_json(record: Record, names: Mapping[str, str]) -> list[HeldVersionJson]:
+    return [
+        HeldVersionJson(
+            id=version.id,
+            clock={names[version.actor]: version.counter},
+            modified=timestamp(wall_ms_of(version.stamp)),
+            size=version.size,
+            etag=version.etag,
+        )
+        for version in record.siblings()
+        if not is_delete_marker(version)
+    ]

@@ -1,0 +1,426 @@
+"""The API for changes of the ring: plan one, decommission this node, remove a dead node.
+
+A plan needs a whole ring to be computed, which takes many seconds for a thousand nodes. This
+happens outside the reactor's thread, for one plan at a time.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from math import inf
+from typing import Any, Literal
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import BadRequest, NoSuchMember, NotReady, Overloaded, Refused
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.requests import require_client
+from dynamo.kernel.hosts import by_host, host_of, hosts_of
+from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeControl, RingChangeStatus
+from dynamo.kernel.rebalance.partition_pull import BYTES_PER_S, KEYS_PER_S
+from dynamo.kernel.ring.layout.change_plan import (
+    HERE,
+    ChangePlan,
+    Held,
+    Kind,
+    Rates,
+    RingChange,
+    members_after,
+    plan,
+    why_not,
+)
+from dynamo.kernel.ring.layout.data_requirements import Moving
+from dynamo.kernel.ring.layout.layout import Layout, Stage
+from dynamo.kernel.ring.ring import RingMember
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import read_count, read_query
+from dynamo.runtime.worker_threads import Run
+
+CHANGES: tuple[Kind, ...] = ("join", "leave", "remove", "weight", "zone")
+MOVES_LISTED = 1000
+"""Moves that a plan lists unless the client sets `limit`."""
+MOVES_LISTED_MAX = 2**20 * 16
+NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
+"""A joining node that no member knows yet, with the default zone and weight."""
+
+_DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?")
+
+PARAMETERS: Named = {
+    "join": about(str, "The name of a node that would join.", min_length=1),
+    "leave": about(str, "The name of a node that would leave.", min_length=1),
+    "remove": about(str, "The name of a dead node that would be removed.", min_length=1),
+    "weight": about(str, "`NAME:2` for a new weight. Beside `join`, only the number."),
+    "zone": about(str, "`NAME:z2` for a new zone. Beside `join`, only the zone."),
+    "limit": about(int, "The most moves to list. By default 1000.", ge=1, le=MOVES_LISTED_MAX),
+}
+_REFUSED = Refused(
+    "change_under_way", "Another change must end first. Other codes name other reasons."
+)
+
+
+class _Leave(msgspec.Struct, forbid_unknown_fields=True):
+    cancel: bool = False
+    """True to stay after all."""
+
+    force: bool = False
+    """True to go on although fewer nodes than copies would be left."""
+
+
+class _Remove(msgspec.Struct, forbid_unknown_fields=True):
+    name: str
+    force: bool = False
+    """True to go on although fewer nodes than copies would be left."""
+
+
+class _StartedChange(msgspec.Struct):
+    """The change has begun. `/v1/cluster` shows its progress."""
+
+    status: Literal["Success"]
+    node: str
+    layout: int
+    stage: Stage
+    detail: str
+
+
+class RingChangeJson(msgspec.Struct):
+    """A change of the ring that is in progress."""
+
+    layout: int
+    stage: Stage
+    joining: list[str]
+    leaving: list[str]
+    regrouping: list[str]
+    """Nodes that get another number of processes."""
+
+    waits_for: list[str]
+    """Sentences that say what holds the change up."""
+
+    missing: list[str]
+    """Nodes that are down, and without which the change cannot go on."""
+
+    transfers: list[Moving]
+    partitions_left: int
+    bytes: int
+    """Bytes copied so far."""
+
+    seconds_left: float | None
+
+
+class _Move(msgspec.Struct, rename={"source": "from", "target": "to"}):
+    partition: int
+    source: str | None
+    """None if no owner is up."""
+
+    target: str
+    bytes: int
+
+
+class _RingVersions(msgspec.Struct):
+    now: str
+    then: str
+
+
+class _Plan(msgspec.Struct):
+    """The estimated cost of a change of the ring."""
+
+    moves: list[_Move]
+    more: int
+    """Moves that are not listed."""
+
+    bytes: int
+    lowest_copies: int
+    """The fewest copies that any partition has before, during or after the change."""
+
+    seconds: float
+    moved_share: float
+    """The part of all copies that moves."""
+
+    ideal_share: float
+    """The least that any placement would move."""
+
+    moved_to_ideal: float | None
+    ring_version: _RingVersions
+    why_not: str | None
+    """Why the change would be refused now."""
+
+
+@attrs.define(eq=False)
+class RingApi:
+    """The routes `/v1/ring/plan`, `/v1/cluster/leave` and `/v1/cluster/remove`."""
+
+    view: ClusterView
+
+    changing: RingChangeControl | None
+    """Control over changes of the ring, None if this node's ring is fixed."""
+
+    underway: Callable[[], RingChangeStatus]
+    """Returns this node's progress with a change of the ring."""
+
+    aside: Run
+    """Runs a long computation outside the reactor's thread."""
+
+    copies: int
+    """Copies of each file that the ring should have (Dynamo's N)."""
+
+    copy_counts: Callable[[], frozenset[int]] = frozenset
+    """Returns the different numbers of copies that buckets have."""
+
+    _planning: bool = False
+
+    app = ApiRoutes()
+
+    @app.route("/v1/ring/plan", methods=["GET"])
+    @describe(
+        "Cluster",
+        query=PARAMETERS,
+        answers={200: _Plan},
+        errors=(NoSuchMember, Refused("already_member", "The node is in the ring already.")),
+    )
+    async def plan_change(self, request: Request) -> Answer:
+        """Estimate what a change of the ring would move. Name exactly one change."""
+        given = read_query(request, PARAMETERS)
+        change = read_change(given)
+        limit = read_count("limit", given.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
+        await self.view.refresh()
+        layout, members = layout_of(self.view), {m.name: m for m in self.view.members()}
+        words = {name: str(member.liveness) for name, member in members.items()}
+        # A node that runs already has told how many processes it has.
+        count = len(by_host(members).get(change.name, ()))
+        change = msgspec.structs.replace(change, processes=max(count, 1))
+        wanted = members_after(change, layout, _joiner(change.name, members))
+        # The node that is to join need not be running yet. The plan counts it as up.
+        alive = {m.name for m in wanted if m.name not in words or words[m.name] in HERE}
+        alive |= {name for name, word in words.items() if word in HERE}
+        restoring = {name for name, member in members.items() if member.refill is not None}
+        held, ring = _held(members.values()), self.view.ring
+        rates, least = _rates(self.underway()), min(self.copy_counts(), default=None)
+        made = await self._compute_plan(
+            lambda: plan(
+                ring,
+                wanted,
+                alive=alive,
+                held=held,
+                rates=rates,
+                limit=limit,
+                restoring=restoring,
+                copies_least=least,
+            )
+        )
+        why = why_not(change, layout, words, self.copies, self.view.name)
+        return json_answer(_plan_json(made, why))
+
+    @app.route("/v1/cluster/leave", methods=["POST"])
+    @describe(
+        "Cluster", body=_Leave, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+    )
+    async def leave_cluster(self, request: Request) -> Answer:
+        """Begin to take this node out of the ring, or let it stay after all."""
+        asked = await read_json(request, _Leave)
+        if asked.cancel and asked.force:
+            raise BadRequest("bad_body", "Either cancel or force, not both.")
+        changing, name = self._ring_control(request), host_of(self.view.name)
+        if asked.cancel:
+            return self._answer_started(
+                await self._wait_for_start(changing.cancel_leave()), f"{name} stays in the ring"
+            )
+        return self._answer_started(
+            await self._wait_for_start(changing.leave(force=asked.force)),
+            f"{name} serves until the other members have copied its data, and then leaves the ring",
+        )
+
+    @app.route("/v1/cluster/remove", methods=["POST"])
+    @describe(
+        "Cluster", body=_Remove, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+    )
+    async def remove_member(self, request: Request) -> Answer:
+        """Begin to take a dead node out of the ring."""
+        asked = await read_json(request, _Remove)
+        return self._answer_started(
+            await self._wait_for_start(
+                self._ring_control(request).remove(asked.name, force=asked.force)
+            ),
+            f"{asked.name} leaves the ring once the other members have new copies of its data",
+        )
+
+    def _ring_control(self, request: Request) -> RingChangeControl:
+        # If this process was stopped for hours, the request may be as old. Its client may have
+        # given up, and would not expect the change any more.
+        require_client(request.has_client_left)
+        if self.changing is None:
+            raise NotReady("The ring of this node is fixed and cannot be changed.")
+        return self.changing
+
+    async def _wait_for_start(self, change: Awaitable[Layout]) -> Layout:
+        """Wait until a change has begun, and return the new layout.
+
+        If another change is still in progress, raise `Refused`. Its text then says what that change
+        waits for and when it is expected to end.
+        """
+        try:
+            return await change
+        except Refused as refused:
+            if refused.code != "change_under_way":
+                raise
+            await self.view.refresh()
+            present = change_json(self.view, self.changing, self.underway())
+            raise Refused(refused.code, f"{refused} {_until(present)}".rstrip()) from None
+
+    def _answer_started(self, layout: Layout, what: str) -> Answer:
+        detail = f"{what}. GET /v1/cluster shows the progress under `change`."
+        node = host_of(self.view.name)
+        content = _StartedChange("Success", node, layout.version, layout.stage, detail)
+        return json_answer(content, 202)
+
+    async def _compute_plan(self, work: Callable[[], ChangePlan]) -> ChangePlan:
+        """Compute a plan outside the reactor's thread. Raise `Overloaded` if one is being computed.
+
+        The computation cannot be stopped. It counts until it ends, also if its client has left.
+        """
+        if self._planning:
+            raise Overloaded("queue for ring plans")
+        self._planning = True
+        waiting: Deferred[ChangePlan] = Deferred()
+        self.aside(work).addBoth(self._planned, waiting)
+        return await waiting
+
+    def _planned(self, result: Any, waiting: Deferred[ChangePlan]) -> None:
+        self._planning = False
+        waiting.callback(result)
+
+
+def change_json(
+    view: ClusterView, changing: RingChangeControl | None, underway: RingChangeStatus
+) -> RingChangeJson | None:
+    """Return the JSON that describes the change of the ring in progress, or None."""
+    layout = layout_of(view)
+    if layout.stage == "steady":
+        return None
+    before = layout.members if layout.stage == "coming" else layout.second_members
+    coming, going = (by_host(m.name for m in ring) for ring in (layout.next_members, before))
+    waits = [] if changing is None else changing.waits_for()
+    missing = [] if changing is None else hosts_of(changing.missing_members())
+    return RingChangeJson(
+        layout=layout.version,
+        stage=layout.stage,
+        joining=[host for host in coming if host not in going],
+        leaving=[host for host in going if host not in coming],
+        regrouping=[host for host, names in coming.items() if going.get(host, names) != names],
+        waits_for=waits if missing else [*waits, *underway.waits_for],
+        missing=missing,
+        transfers=[
+            msgspec.structs.replace(move, source=host_of(move.source), target=host_of(move.target))
+            for move in underway.transfers
+        ],
+        partitions_left=underway.partitions_left,
+        bytes=underway.bytes,
+        seconds_left=None if missing else underway.seconds_left,
+    )
+
+
+def _until(change: RingChangeJson | None) -> str:
+    """Return sentences on what a change of the ring waits for, and when it should end."""
+    if change is None:
+        return ""
+    left = change.seconds_left
+    end = "" if left is None else f"The change under way is expected to end in {left:.0f} s."
+    return " ".join([*change.waits_for, end]).strip()
+
+
+def layout_of(view: ClusterView) -> Layout:
+    """Return the layout that a node uses.
+
+    A node with a fixed list of members has no decided layout, so make one of its ring.
+    """
+    return view.layout if view.layout.version else Layout(members=view.ring.members)
+
+
+def read_change(given: Mapping[str, str]) -> RingChange:
+    """Return the change that the query parameters `given` describe.
+
+    `zone` and `weight` are changes of their own, except beside `join`, where they describe the node
+    that joins. Raise `BadRequest` unless there is exactly one change.
+    """
+    joining = "join" in given
+    asked = [k for k in CHANGES if k in given and not (joining and k in ("weight", "zone"))]
+    if len(asked) != 1:
+        what = "more than one change" if asked else "no change"
+        raise _bad(f"There is {what} to plan. Send exactly one of {', '.join(CHANGES)}.")
+    kind = asked[0]
+    name, zone, weight = given[kind], given.get("zone"), given.get("weight")
+    if not joining and kind in ("weight", "zone"):
+        name, colon, value = name.rpartition(":")
+        if not (colon and name and value):
+            raise _bad(f"{kind} must be the member's name, a colon, and its new {kind}.")
+        zone, weight = (value, None) if kind == "zone" else (None, value)
+    if not name:
+        raise _bad(f"{kind} must be a member's name.")
+    if zone == "":
+        raise _bad("zone must not be empty.")
+    return RingChange(kind, name, zone, None if weight is None else _weight(weight))
+
+
+def _weight(text: str) -> float:
+    weight = float(text) if _DECIMAL.fullmatch(text) else 0.0
+    if not weight:
+        raise _bad("weight must be a number above 0, such as 1.5.")
+    return weight
+
+
+def _joiner(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
+    """Return a joining node with the zone and weight that it announced, or the default ones."""
+    known = members.get(name)
+    zone = known.zone if known is not None else NEWCOMER.zone
+    return RingMember(name, zone, known.weight if known is not None else NEWCOMER.weight)
+
+
+def _held(members: Iterable[MemberStatus]) -> dict[str, Held]:
+    """Return how much data members hold, as they report it.
+
+    Members that are down are left out, because their numbers are old. So are members that still
+    recover a lost disk, because they hold less than their share.
+    """
+    return {
+        m.name: Held(m.objects, m.bytes) for m in members if m.liveness in HERE and m.refill is None
+    }
+
+
+def _rates(underway: RingChangeStatus) -> Rates:
+    """Return the rate at which one member receives data.
+
+    It is measured on transfers in progress. If there are none, assume the default rates.
+    """
+    taking: dict[str, float] = {}
+    for transfer in underway.transfers:
+        before = taking.get(transfer.target, 0.0)
+        taking[transfer.target] = before + transfer.bytes_per_second
+    measured = sum(taking.values()) / len(taking) if taking else 0.0
+    return Rates(inf, measured) if measured > 0 else Rates(KEYS_PER_S, BYTES_PER_S)
+
+
+def _plan_json(made: ChangePlan, why: str | None) -> _Plan:
+    ratio = made.ratio
+    return _Plan(
+        moves=[
+            _Move(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
+            for m in made.moves
+        ],
+        more=made.moved - len(made.moves),
+        bytes=made.bytes,
+        lowest_copies=made.lowest_copies,
+        seconds=made.seconds,
+        moved_share=round(made.moved_share, 6),
+        ideal_share=round(made.ideal_share, 6),
+        moved_to_ideal=None if ratio is None else round(ratio, 3),
+        ring_version=_RingVersions(made.now, made.then),
+        why_not=why,
+    )
+
+
+def _bad(detail: str) -> BadRequest:
+    return BadRequest("bad_parameter", detail)

@@ -1,0 +1,114 @@
+"""The overview of the ring, for pictures and programs.
+
+A large ring has too many partitions to list. Then each row of the answer stands for several of
+them, and shows the one with the most owners down. So the answer also depends on which members are
+up. It has an ETag, which changes with the answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from hashlib import blake2b
+from typing import Any
+
+import msgspec
+
+from dynamo.http.errors import JSON, Answer
+from dynamo.http.openapi.operation import Returned, describe
+from dynamo.http.request import Request
+from dynamo.http.shared_page import SharedPage
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.ring.ring import Ring
+from dynamo.ops.cluster.ring_overview import ROWS_MAX, partitions_to_show
+from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.parameters import NO_PARAMETERS, UNCHANGED, UNLESS_KNOWN, VERSION_TAG, read_query
+
+
+class _RingOverview(msgspec.Struct):
+    """The owners of the partitions. In a large ring, each row stands for several partitions."""
+
+    version: str
+    partitions: int
+    copies: int
+    members: list[str]
+    owners: list[list[int]]
+    """For each partition, the positions of its owners in `members`."""
+
+    next_owners: list[list[int]] | None
+    """The same after the change of the ring in progress, None if there is none."""
+
+
+class RingOverviewApi:
+    """The route `/v1/ring`. `clock` is the reactor."""
+
+    app = ApiRoutes()
+
+    def __init__(self, view: ClusterView, clock: Any) -> None:
+        self._view = view
+        self._page = SharedPage(clock, self._draw)
+        self._drawn = ("", b"")
+        """The last answer: its ETag and its body."""
+
+    @app.route("/v1/ring", methods=["GET"])
+    @describe(
+        "Cluster",
+        headers=UNLESS_KNOWN,
+        answers={200: Returned(_RingOverview, headers=VERSION_TAG), 304: UNCHANGED},
+    )
+    async def get_ring(self, request: Request) -> Answer:
+        """Get the owners of each partition."""
+        read_query(request, NO_PARAMETERS)
+        if self._drawn[0] != self._etag(*self._state()):
+            await self._page.get()
+        etag, body = self._drawn
+        headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
+        known = request.header(b"if-none-match")
+        if evaluate(etag, None, if_none_match=known) == "not_modified":
+            return Answer(304, headers)
+        return Answer(200, [(b"Content-Type", JSON), *headers], body)
+
+    def _state(self) -> tuple[Ring, Ring | None, frozenset[str]]:
+        """Return the ring, the coming ring, and the members that are down.
+
+        A small ring is shown completely. So it does not matter which members are down, and the last
+        set is empty.
+        """
+        view = self._view
+        ring = view.ring
+        coming = view.second_ring if view.layout.stage == "coming" else None
+        if ring.partitions <= ROWS_MAX:
+            return ring, coming, frozenset()
+        names = (member.name for member in ring.members)
+        away = (name for name in names if not (view.is_healthy(name) or view.is_doubtful(name)))
+        return ring, coming, frozenset(away)
+
+    def _etag(self, ring: Ring, coming: Ring | None, away: frozenset[str]) -> str:
+        then = "" if coming is None else coming.version
+        state = msgspec.msgpack.encode((ring.version, then, sorted(away)))
+        return f'"{blake2b(state, digest_size=8).hexdigest()}"'
+
+    def _draw(self) -> Iterable[bytes]:
+        """Make the answer in small steps, and store it in `_drawn`."""
+        ring, coming, away = self._state()
+        partitions = []
+        for partition in partitions_to_show(ring, coming, away):
+            partitions.append(partition)
+            yield b""
+        names = {host_of(m.name) for each in (ring, coming) if each for m in each.members}
+        numbers = {name: number for number, name in enumerate(sorted(names))}
+        content = _RingOverview(
+            version=ring.version,
+            partitions=ring.partitions,
+            copies=ring.copies,
+            members=list(numbers),
+            owners=_rows(ring, partitions, numbers),
+            next_owners=None if coming is None else _rows(coming, partitions, numbers),
+        )
+        self._drawn = self._etag(ring, coming, away), msgspec.json.encode(content)
+
+
+def _rows(ring: Ring, partitions: Sequence[int], numbers: dict[str, int]) -> list[list[int]]:
+    """Return the numbers of the nodes that own each partition."""
+    return [[numbers[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]

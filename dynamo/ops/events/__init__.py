@@ -1,0 +1,1 @@
+"""Events of the cluster, for the log and for `GET /v1/events`."""

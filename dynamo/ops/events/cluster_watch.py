@@ -1,0 +1,122 @@
+"""Finds out what has changed in the cluster, for clients that watch it.
+
+Each look compares the members, the ring, the traffic and the problems with what was found before,
+and puts the differences into a log of events. It costs little if few members have changed.
+
+Members report their numbers, such as the size of their data, only if asked. So each look also asks
+those of one host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import attrs
+import msgspec
+
+from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.interfaces import MemberStatus
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.ops.cluster.host_status import group_by_host
+from dynamo.ops.cluster.member_json import MemberJson, host_json, traffic_json
+from dynamo.ops.events.event_log import EventLog
+from dynamo.ops.problems.api import Problems, problems_json
+from dynamo.ops.problems.rules.snapshot import Partitions
+
+ROUND_S = 2.0
+"""Shortest time in which all members are asked once, in seconds."""
+
+encode = msgspec.json.encode
+
+
+@attrs.define(eq=False)
+class ClusterWatch:
+    """The state of the cluster as clients were last told. `look` updates it."""
+
+    log: EventLog
+    view: Membership
+    problems: Callable[[], Problems]
+    partitions: Callable[[], Partitions]
+    hear: Callable[[Iterable[NodeInfo]], None]
+    """Adds the events that members report about themselves to the log."""
+
+    clock: Any
+    _members: dict[str, MemberStatus] = attrs.field(factory=dict)
+    """The last status of each member, without the time since the last message from it."""
+
+    _hosts: dict[str, MemberJson] = attrs.field(factory=dict)
+    """The JSON of each node."""
+
+    _revision: int = -1
+    """The revision of `view.peers` up to which the members were compared."""
+
+    _layout: tuple[Any, ...] = ()
+    """The `order` of the layout that was in use when the members were compared."""
+
+    _to_ask: list[tuple[str, ...]] = attrs.field(factory=list)
+    """The processes of each host that is still to be asked in this round."""
+
+    _next_round: float = 0.0
+
+    def look(self) -> None:
+        """Put all changes since the last look into the log."""
+        self._look_at_ring()
+        if self._look_at_members():
+            self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
+        found = problems_json(self.problems(), self.partitions())
+        self.log.set_state("problems", "", encode(found))
+        self._ask_next()
+
+    def _look_at_ring(self) -> None:
+        layout = self.view.layout
+        if self._layout != layout.order:
+            # The share and the role of every member may have changed.
+            self._layout, self._revision = layout.order, -1
+            content = {"version": self.view.ring.version, "stage": layout.stage}
+            self.log.set_state("ring", "", encode(content))
+
+    def _look_at_members(self) -> bool:
+        """Look at the members with news. Return True if anything has changed."""
+        view, revision = self.view, self.view.peers.revision
+        news = {member.name: member for member in view.members_after(self._revision)}
+        is_ring_new, changed = self._revision < 0, set()
+        for name, member in news.items():
+            lasting = attrs.evolve(member, last_heard=None)
+            if is_ring_new or self._members.get(name) != lasting:
+                self._members[name] = lasting
+                changed.add(host_of(name))
+        if revision != self._revision:
+            self._revision = revision
+            self.hear(view.peers.infos())
+            changed |= self._forget_unlisted()
+        shown = (news.get(name, m) for name, m in self._members.items() if host_of(name) in changed)
+        for host, processes in group_by_host(shown if changed else ()).items():
+            self._hosts[host] = host_json(processes, view.ring)
+            self.log.set_state("members", host, encode(self._hosts[host]))
+        return bool(changed)
+
+    def _forget_unlisted(self) -> set[str]:
+        """Forget the members that are not listed any more, and return their hosts."""
+        view = self.view
+        listed = {view.name, *(known.member.name for known in view.peers.listed(view.layout))}
+        gone = self._members.keys() - listed
+        for name in gone:
+            del self._members[name]
+        for host in set(map(host_of, gone)) - set(map(host_of, listed)) if gone else ():
+            del self._hosts[host]
+            self.log.remove_state("members", host)
+        return set(map(host_of, gone))
+
+    def _ask_next(self) -> None:
+        """Ask one host for its numbers. The next look tells what it has answered."""
+        now, peers = self.clock.seconds(), self.view.peers
+        if not self._to_ask and now >= self._next_round:
+            self._next_round = now + ROUND_S
+            running = (name for name, known in peers.by_name.items() if known.is_running)
+            self._to_ask = list(by_host(running).values())
+        for name in self._to_ask.pop() if self._to_ask else ():
+            known = peers.by_name.get(name)
+            if known is not None and known.is_running:
+                peers.handshake(known)

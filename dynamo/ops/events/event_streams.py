@@ -1,0 +1,237 @@
+"""Streams of events to clients, in the format of server-sent events (HTML Standard §9.2).
+
+All streams share one timer and one log of events (`dynamo.ops.events.event_log`). At each beat the
+node looks once at its state, and then every stream gets the events that its client has not seen. A
+client that does not read is left out. Later it gets what it missed, as far as the log goes back. So
+a slow client costs no memory beyond what was last sent to it.
+
+Without streams there is no timer.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from dynamo.errors import AccessDenied, NotReady, Unavailable
+from dynamo.http.request import Request
+from dynamo.ops.events.event_log import Event, EventLog
+
+STREAMS_MAX = 32
+BEAT_S = 0.5
+"""Shortest time between two beats, in seconds."""
+
+REST = 100
+"""After each beat there is a pause of this many times the time that it took. So all beats together
+use at most a hundredth of the processor, also in a large cluster."""
+
+REST_MAX_S = 5.0
+LOOKS = 3
+"""The shortest of the last so many looks says what a look costs. The others may have taken longer
+because another process had the processor."""
+
+HEARTBEAT_S = 15.0
+"""If there was no event for this many seconds, an empty comment is sent. Without it a connection
+whose client has vanished would never end, and proxies would close one that is only quiet."""
+
+UNHEARD_S = 30.0
+"""Seconds until a client that acknowledges no bytes counts as gone."""
+
+RETRY_MS = 2000
+"""Milliseconds after which a browser connects again when the stream has ended."""
+
+HEADERS = [
+    (b"Content-Type", b"text/event-stream"),
+    (b"Cache-Control", b"no-store"),
+    (b"X-Accel-Buffering", b"no"),  # Otherwise nginx holds events back until it has 4 kB.
+]
+
+
+class TooManyStreams(Unavailable):
+    """A request for one more stream than a node serves."""
+
+    code = "too_many_streams"
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"This node already serves {STREAMS_MAX} streams of events. Ask another node, or ask "
+            "for /v1/problems and /v1/cluster every few seconds."
+        )
+
+
+@attrs.define(eq=False)
+class _Stream:
+    request: Request
+    seen: int
+    """Number of the last event that was sent, -1 if there was none."""
+
+    sent_at: float
+    """Time when anything was last sent."""
+
+    ended: Deferred[None]
+    """Fires when the node ends the stream."""
+
+
+class EventStreams:
+    """The streams of one node.
+
+    `look()` brings the states in `log` up to date. `boot` identifies this run of the process, as
+    numbers of events begin anew with each. `greeting` is the content of the first event.
+    """
+
+    def __init__(
+        self, log: EventLog, look: Callable[[], None], clock: Any, boot: str, greeting: Any
+    ) -> None:
+        self._log = log
+        self._look = look
+        self._clock = clock
+        self._boot = boot.encode()
+        self._greeting = msgspec.json.encode(greeting)
+        self._streams: list[_Stream] = []
+        self._timer: IDelayedCall | None = None
+        self._rests_until = 0.0
+        self._took: deque[float] = deque(maxlen=LOOKS)
+        self._stopped = False
+
+    async def serve(self, request: Request) -> None:
+        """Send events until the client disconnects or the node stops.
+
+        Raises `TooManyStreams`, and `NotReady` if the node is about to stop.
+        """
+        if self._stopped:
+            raise NotReady("This node is stopping.")
+        if len(self._streams) >= STREAMS_MAX:
+            raise TooManyStreams
+        now = self._clock.seconds()
+        if now >= self._rests_until:
+            self._look_now()
+        request.begin_endless(200, HEADERS, UNHEARD_S)
+        hello = b"retry: %d\nevent: hello\ndata: %b\n\n" % (RETRY_MS, self._greeting)
+        known = request.header(b"last-event-id")
+        events = self._missed(self._number(known)) if known else self._states()
+        seen = self._log.last if request.offer(hello + events) else -1
+        stream = _Stream(request, seen, now, Deferred())
+        self._streams.append(stream)
+        self._arm()
+        try:
+            await stream.ended
+        finally:
+            self._streams.remove(stream)
+
+    def stop(self) -> None:
+        """End all streams, and begin no more."""
+        self._stopped = True
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        for stream in list(self._streams):
+            stream.ended.callback(None)
+
+    @property
+    def count(self) -> int:
+        """Number of open streams."""
+        return len(self._streams)
+
+    # The beat.
+
+    def _arm(self) -> None:
+        if self._timer is None and self._streams and not self._stopped:
+            wait = max(self._rests_until - self._clock.seconds(), 0.0)
+            self._timer = self._clock.callLater(wait, self._beat)
+
+    def _beat(self) -> None:
+        self._timer = None
+        try:
+            if self._streams:
+                self._look_now()
+                self._send()
+        finally:
+            self._arm()
+
+    def _look_now(self) -> None:
+        began = self._clock.seconds()
+        self._rests_until = began + BEAT_S
+        self._look()
+        now = self._clock.seconds()
+        self._took.append(now - began)
+        self._rests_until = max(began + BEAT_S, now + min(REST * min(self._took), REST_MAX_S))
+
+    def _send(self) -> None:
+        """Send to each client what it has not seen, if it has read what was sent before."""
+        now, last = self._clock.seconds(), self._log.last
+        missed: dict[int, bytes] = {}
+        for stream in list(self._streams):
+            if _has_ended(stream.request):
+                stream.ended.callback(None)
+            elif stream.seen < last:
+                if stream.seen not in missed:
+                    missed[stream.seen] = self._missed(stream.seen)
+                if stream.request.offer(missed[stream.seen]):
+                    stream.seen, stream.sent_at = last, now
+            elif now - stream.sent_at >= HEARTBEAT_S and stream.request.offer(b":\n\n"):
+                stream.sent_at = now
+
+    # The format.
+
+    def _number(self, known: str) -> int:
+        """Return the number in the id of an event, or -1 if it is not from this process."""
+        boot, _, number = known.rpartition(".")
+        mine = boot.encode("latin-1") == self._boot and number.isascii() and number.isdecimal()
+        return int(number) if mine and len(number) < 20 else -1
+
+    def _missed(self, seen: int) -> bytes:
+        """Return the events after number `seen`. If some are forgotten, return a `reset` and all
+        present states."""
+        events = self._log.after(seen)
+        if events is None:
+            return b"event: reset\ndata: {}\n\n" + self._states()
+        return self._format(events)
+
+    def _states(self) -> bytes:
+        return self._format(self._log.states())
+
+    def _format(self, events: list[Event]) -> bytes:
+        """Return events as they are sent.
+
+        Happenings come last, and each has its id. So a client whose connection breaks in between
+        gets no happening twice, and only the states that it missed.
+        """
+        blocks = list(_blocks(events))
+        if blocks:
+            blocks[-1] = (blocks[-1][0], blocks[-1][1], self._log.last)
+        return b"".join(
+            (b"id: %b.%d\n" % (self._boot, number) if number else b"")
+            + b"event: %b\ndata: %b\n\n" % (kind.encode(), data)
+            for kind, data, number in blocks
+        )
+
+
+def _has_ended(request: Request) -> bool:
+    """Return True if the client has gone, or if its admin token was replaced."""
+    try:
+        request.access.confirm()
+    except AccessDenied:
+        return True
+    return request.has_client_left()
+
+
+def _blocks(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
+    """Yield the kind and the content of each event to send, and for a happening its number."""
+    lists: dict[str, list[bytes]] = {}
+    happenings = []
+    for event in events:
+        if event.kind == "happened":
+            happenings.append((event.kind, event.data, event.number))
+        else:
+            lists.setdefault(event.kind, []).append(event.data)
+    for kind, found in lists.items():
+        if kind == "members":
+            yield kind, b'{"members":[%b]}' % b",".join(found), 0
+        else:
+            yield kind, found[-1], 0
+    yield from happenings

@@ -1,0 +1,92 @@
+"""The events of the cluster, as they happen."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import attrs
+import msgspec
+
+from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.http.errors import JSON, Answer
+from dynamo.http.openapi.operation import Named, Returned, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.ops.events.event_log import KEPT, EventLog
+from dynamo.ops.events.event_streams import HEADERS, EventStreams
+from dynamo.rest.parameters import Moment, read_count, read_query
+
+PARAMETERS: Named = {
+    "past": about(int, "In place of the stream, list so many things that happened.", ge=1, le=KEPT)
+}
+
+
+class HappeningJson(msgspec.Struct):
+    """A thing that happened to a node or to its data."""
+
+    at: Moment
+    node: str
+    kind: str
+    """A stable word for programs, such as `died`."""
+
+    text: str
+
+
+class _Happenings(msgspec.Struct):
+    events: list[HappeningJson]
+
+
+_ANSWER = Returned(
+    {JSON.decode(): _Happenings, "text/event-stream": Any},
+    "The stream. With `past`, the latest happenings, the newest first.",
+)
+_LAST_ID: Named = {"Last-Event-ID": about(str, "The same process then sends what was missed.")}
+
+
+@attrs.define(eq=False)
+class EventsApi:
+    """The route `/v1/events`."""
+
+    log: EventLog
+    streams: EventStreams
+    refresh: Callable[[], Awaitable[None]]
+    """Asks the other members what happened on them."""
+
+    processes: OwnProcesses
+
+    def __attrs_post_init__(self) -> None:
+        self.processes.answer("past", self._past)
+
+    app = ApiRoutes()
+
+    @app.route("/v1/events", methods=["GET"])
+    @describe("Cluster", query=PARAMETERS, headers=_LAST_ID, answers={200: _ANSWER})
+    async def get_events(self, request: Request) -> Any:
+        """Follow the cluster as server-sent events, until the client disconnects.
+
+        The stream begins with `hello` and the present state. Then it has what changes, at most
+        twice a second. These are its events:
+
+        - `hello`: the node, its version and the cluster
+        - `members`: the members that have changed, as in `/v1/cluster`
+        - `problems`: the answer of `/v1/problems`
+        - `ring`: the version of the ring and the stage of its change. Read `/v1/ring` anew
+        - `traffic`: the requests of all clients of the cluster
+        - `happened`: a thing that happened, as a sentence
+        - `reset`: some events are lost. Read everything anew
+        """
+        given = read_query(request, PARAMETERS)
+        if "past" in given:
+            count = str(read_count("past", given["past"], KEPT))
+            # A process that was started again has forgotten much.
+            body = await self.processes.ask_eldest("past", count)
+            return Answer(200, [(b"Content-Type", JSON)], body)
+        if request.method == b"HEAD":
+            return Answer(200, HEADERS)
+        return await self.streams.serve(request)
+
+    async def _past(self, count: str) -> bytes:
+        await self.refresh()
+        latest = self.log.latest_happenings(int(count))
+        return b'{"events":[%b]}' % b",".join([event.data for event in latest])

@@ -1,0 +1,219 @@
+"""The metrics of a node, which `GET /metrics` returns in Prometheus' text format.
+
+Numbers come from three sources:
+
+- Rare events are counted by prometheus-client, in a registry of this node's own.
+- Events that happen with every request are counted in plain dictionaries, because prometheus-client
+  takes a lock for each count. They become metrics when Prometheus asks.
+- Gauges, such as the number of objects, are read when Prometheus asks (`node_metrics.readings`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Mapping
+from itertools import accumulate
+from math import inf
+from typing import Any
+
+import attrs
+from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from dynamo.kernel.wire.traffic import RequestCounts, TrafficMeter, TrafficReport
+
+SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""Upper bounds of the histogram's buckets for response times."""
+KINDS = ("chunk", "record", "hint")
+"""Kinds of data that can turn out corrupt."""
+BATCHES = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
+"""Upper bounds of the histogram's buckets for writes in one group commit."""
+FILE_ROUTES = ("/v1/buckets", "/file/", "/create/", "/read/", "/update/", "/delete/")
+"""Beginnings of the routes by which clients use buckets and files."""
+
+
+@attrs.frozen
+class Gauge:
+    """A metric whose value is read when Prometheus asks for it."""
+
+    name: str
+    """The name without the prefix `dynamo_`."""
+
+    values: Mapping[Any, float]
+    """Numbers by label values, as a tuple in the order of `labels`: `{("n2",): 17}`."""
+
+    labels: tuple[str, ...] = ()
+
+    counter: bool = False
+    """True if the number only ever grows, so that Prometheus treats it as a counter."""
+
+
+Readings = Callable[[], Iterable[Gauge]]
+
+
+class Metrics:
+    """All metrics of one node. Its parts report events by calling the methods."""
+
+    def __init__(self, readings: Readings) -> None:
+        self._registry = CollectorRegistry()
+        self._repairs = Counter(
+            "dynamo_read_repairs", "Stale replicas updated after a read", registry=self._registry
+        )
+        self._verified = Counter(
+            "dynamo_scrub_verified",
+            "Rows and chunks that the scrub found intact",
+            registry=self._registry,
+        )
+        self._corrupt = Counter(
+            "dynamo_corrupt", "Corrupt copies found", ("kind",), registry=self._registry
+        )
+        for kind in KINDS:
+            self._corrupt.labels(kind)
+        self._commits = Counter("dynamo_commits", "Group commits", registry=self._registry)
+        self._batch = Histogram(
+            "dynamo_commit_batch_size",
+            "Writes in one group commit",
+            buckets=BATCHES,
+            registry=self._registry,
+        )
+        self._requests: dict[tuple[str, str, int], int] = {}
+        self._seconds: dict[tuple[str, str], _ResponseTimes] = {}
+        self._outcomes: dict[tuple[str, str], int] = {}
+        self._traffic = TrafficMeter(SECONDS)
+        self._registry.register(_FunctionCollector(self._counted))
+        self._registry.register(_FunctionCollector(lambda: map(_family, readings())))
+
+    def request_answered(self, route: str, method: str, status: int, seconds: float) -> None:
+        """Count a response. `seconds` runs from the end of the request's headers."""
+        case = (route, method, status)
+        self._requests[case] = self._requests.get(case, 0) + 1
+        spread = self._seconds.get((route, method))
+        if spread is None:
+            spread = self._seconds[route, method] = _ResponseTimes()
+        spread.counts[bisect_left(SECONDS, seconds)] += 1
+        spread.sum += seconds
+
+    def traffic(self, now: float) -> TrafficReport:
+        """Return the recent requests for buckets and files. `now` is in the reactor's seconds.
+
+        Call this every few seconds (`TrafficMeter.read`).
+        """
+        return self._traffic.read(now, self._count_file_requests)
+
+    def _count_file_requests(self) -> RequestCounts:
+        requests = failed = 0
+        for (route, _, status), count in self._requests.items():
+            # A request that an overloaded node refuses at once has no route.
+            if route.startswith(FILE_ROUTES) or (route == "none" and status >= 500):
+                requests += count
+                failed += count if status >= 500 else 0
+        spreads = [s.counts for (r, _), s in self._seconds.items() if r.startswith(FILE_ROUTES)]
+        empty = [0] * (len(SECONDS) + 1)
+        spread = tuple(map(sum, zip(empty, *spreads, strict=True)))
+        return RequestCounts(requests, failed, spread)
+
+    def operation_ended(self, operation: str, outcome: str) -> None:
+        """Count an operation asked of another replica.
+
+        `outcome` is "ok", "failed" or "late", or "skipped" for a read repair that was not sent.
+        """
+        case = (operation, outcome)
+        self._outcomes[case] = self._outcomes.get(case, 0) + 1
+        if (operation, outcome) == ("repair", "ok"):
+            self._repairs.inc()
+
+    def corruption_found(self, kind: str) -> None:
+        """Count corrupt data found on this node's disk. `kind` is one of `KINDS`."""
+        self._corrupt.labels(kind).inc()
+
+    def items_verified(self, count: int) -> None:
+        """Count rows and chunks that the scrub found intact."""
+        self._verified.inc(count)
+
+    def commit_ended(self, jobs: int) -> None:
+        """Count a group commit that wrote `jobs` writes to disk."""
+        self._commits.inc()
+        self._batch.observe(jobs)
+
+    def text(self) -> bytes:
+        """Return all metrics in Prometheus' text format."""
+        return b"".join(self.pieces())
+
+    def pieces(self) -> Iterable[bytes]:
+        """Yield the text metric by metric, so that the reactor can do other work in between."""
+        for metric in self._registry.collect():
+            yield generate_latest(_SingleMetric(metric))  # type: ignore[arg-type]
+
+    def _counted(self) -> Iterable[Metric]:
+        """Make metrics of the counts that are kept in plain dictionaries."""
+        answered = CounterMetricFamily(
+            "dynamo_requests", "Requests answered", labels=("route", "method", "status")
+        )
+        for (route, method, status), count in sorted(self._requests.items()):
+            answered.add_metric((route, method, str(status)), count)
+        yield answered
+        seconds = HistogramMetricFamily(
+            "dynamo_request_seconds",
+            "Seconds from the last header to the last byte of the answer",
+            labels=("route", "method"),
+        )
+        bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]
+        for case, spread in sorted(self._seconds.items()):
+            upto = list(zip(bounds, accumulate(spread.counts), strict=True))
+            seconds.add_metric(case, upto, spread.sum)
+        yield seconds
+        operations = CounterMetricFamily(
+            "dynamo_replica_operations",
+            "Operations asked of other replicas",
+            labels=("operation", "outcome"),
+        )
+        for pair, count in sorted(self._outcomes.items()):
+            operations.add_metric(pair, count)
+        yield operations
+
+
+class _ResponseTimes:
+    """A histogram of response times: requests for each bucket of `SECONDS`, and the total time."""
+
+    __slots__ = ("counts", "sum")
+
+    def __init__(self) -> None:
+        self.counts = [0] * (len(SECONDS) + 1)
+        self.sum = 0.0
+
+
+class _SingleMetric:
+    """A registry with a single metric, because `generate_latest` only takes registries."""
+
+    def __init__(self, metric: Metric) -> None:
+        self._metric = metric
+
+    def collect(self) -> Iterable[Metric]:
+        return (self._metric,)
+
+
+class _FunctionCollector(Collector):
+    """A collector that calls `made` for its metrics whenever Prometheus asks."""
+
+    def __init__(self, made: Callable[[], Iterable[Metric]]) -> None:
+        self._made = made
+
+    def collect(self) -> Iterable[Metric]:
+        return self._made()
+
+
+def _family(reading: Gauge) -> Metric:
+    """Convert a gauge to a metric of prometheus-client."""
+    kind = CounterMetricFamily if reading.counter else GaugeMetricFamily
+    words = reading.name.replace("_", " ")
+    family = kind(f"dynamo_{reading.name}", words, labels=list(reading.labels))
+    for values, number in sorted(reading.values.items()):
+        family.add_metric(list(values), number)
+    return family

@@ -1,0 +1,1 @@
+"""The self-check of a node, and the problems that it reports."""

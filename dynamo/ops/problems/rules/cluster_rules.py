@@ -1,0 +1,347 @@
+"""Rules that find what is wrong and say it in sentences for people.
+
+They are behind `GET /v1/problems`, `GET /readyz`, the log and the metric `dynamo_problems`. A
+problem is `bad` only if a file cannot be read or written, or may be lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from shlex import quote
+
+from dynamo.features.deliveries.rules.problems import delivery_problems
+from dynamo.features.multicore.problem_rules import look_at_log, process_problems, with_hosts
+from dynamo.kernel.hosts import by_host
+from dynamo.kernel.quorum.counting import majority
+from dynamo.ops.problems.rules.disk_rules import disk_problems
+from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
+from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
+from dynamo.text.phrases import spoken_count, spoken_names
+
+GONE_FOR_GOOD_S = 3600.0
+"""If a member is down for more seconds than this, it probably needs help to come back."""
+
+CLOCK_S = 1.0
+"""Clocks may differ by this many seconds without a problem."""
+
+CERTIFICATE_S = 14 * 86400.0
+"""A certificate should be replaced so many seconds before it ends."""
+
+_RANKS = {"bad": 0, "warn": 1, "note": 2}
+_FIX_CONFIGURATION = Remedy(
+    "Give the node that differs the cluster.name, cluster.partitions, cluster.secret and "
+    "replication.n of the nodes that have the files, and a release that fits theirs."
+)
+_GIVE_SECRET = Remedy(
+    'Give all nodes the same long random cluster.secret, in the three steps under "Changing '
+    'secrets" in docs/SECURITY.md. In one step, the nodes could not talk to each other meanwhile, '
+    "or decrypt their keys and files."
+)
+_CHECK_SEEDS = Remedy(
+    "If this lasts, check that cluster.seeds names members that are running, and that firewalls "
+    "pass TCP and UDP between the cluster ports."
+)
+
+
+def find_problems(seen: Snapshot) -> list[Problem]:
+    """Return all problems, the worst first."""
+    of_processes, seen = list(process_problems(seen)), with_hosts(seen)
+    # A closed port comes before what follows from it.
+    found = [*disk_problems(seen), *tcp_problems(seen), *serving_problems(seen)]
+    for other in seen.neighbours:
+        found += _neighbour_problems(seen, other)
+    found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
+    found += [*_waiting_problems(seen), *_exposure_problems(seen), *delivery_problems(seen)]
+    return sorted(found, key=urgency)
+
+
+def urgency(problem: Problem) -> tuple[int, bool]:
+    """Return the key that sorts the worst problems first."""
+    return _RANKS[problem.severity], not problem.stops
+
+
+def serving_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the problems that keep this node or its cluster from serving all files."""
+    if not seen.joined:
+        yield _not_joined(seen)
+    elif seen.role != "active":
+        does = "copies the data it will own" if seen.role == "joining" else "hands over its data"
+        says = f"{seen.name} is {seen.role}. It {does}, and serves clients meanwhile."
+        if seen.role == "joining" and seen.unreached_by:
+            says = f"{seen.name} waits to join until the other members can reach its cluster port."
+        yield Problem(seen.role, "note", seen.name, says, "No file is affected.", stops=True)
+    else:
+        yield from _quorum_problems(seen)
+
+
+def _not_joined(seen: Snapshot) -> Problem:
+    remedy = (_FIX_CONFIGURATION if seen.mismatch else _CHECK_SEEDS,)
+    if not seen.mismatch and (seen.unreached_by or any(o.tcp_blocked for o in seen.neighbours)):
+        remedy = (Remedy("Let the firewalls pass TCP between the cluster ports of all nodes."),)
+    code, severity = ("configuration_differs", "bad") if seen.mismatch else ("not_joined", "warn")
+    return Problem(
+        code,
+        severity,  # type: ignore[arg-type]
+        seen.name,
+        seen.why_not_joined,
+        f"{seen.name} serves no clients yet. The other nodes are not affected.",
+        () if seen.disk.full or seen.disk.faults else remedy,
+        stops=True,
+    )
+
+
+def _quorum_problems(seen: Snapshot) -> Iterator[Problem]:
+    gone, partitions = spoken_names(seen.silent), seen.partitions
+    remedies = _bring_back(seen)
+    if seen.alive < seen.needed:
+        up = f"{spoken_count(seen.alive, 'node is', 'nodes are')} up. Away: {gone}."
+        if any(other.tcp_blocked for other in seen.neighbours):
+            up = f"{seen.alive} can be reached from {seen.name}. TCP connections fail to {gone}."
+        yield Problem(
+            "quorum_lost",
+            "bad",
+            seen.name,
+            f"A read or write needs {seen.needed} nodes, and only {up}",
+            "Reads and writes fail unless they ask for fewer copies, as with ?r=1 or ?w=1.",
+            remedies,
+            stops=True,
+        )
+    elif partitions.unreadable:
+        yield Problem(
+            "partitions_unreadable",
+            "bad",
+            seen.name,
+            f"{_share(partitions.unreadable, partitions)} cannot be read now.",
+            "Too few of their copies are within reach. They are not lost while the disks of the "
+            "missing nodes exist.",
+            remedies,
+        )
+    # If only processes are missing, `process_away` says what that means.
+    if partitions.short and (seen.silent or not seen.silent_processes):
+        yield Problem(
+            "copies_missing",
+            "warn",
+            seen.name,
+            f"{_share(partitions.short, partitions)} have fewer than {seen.copies} copies within "
+            "reach.",
+            "They can be read and written. Another failure may change that.",
+            remedies,
+        )
+
+
+def _bring_back(seen: Snapshot) -> tuple[Remedy, ...]:
+    """Return what brings the members back that this node cannot use."""
+    blocked = {other.name: other.address for other in seen.neighbours if other.tcp_blocked}
+    down = [name for name in seen.silent if name not in blocked]
+    start = Remedy(f"Start {spoken_names(down)}, or repair the network between the nodes.")
+    ports = spoken_names(blocked.values())
+    opening = Remedy(f"Let the firewalls pass TCP from {seen.name} to {ports}.")
+    lacking = by_host(seen.silent_processes)
+    ways = ((start, down), (opening, blocked), (look_at_log(lacking), lacking))
+    return tuple(remedy for remedy, nodes in ways if nodes)
+
+
+def _share(count: int, partitions: Partitions) -> str:
+    """Return how many files lie in so many partitions, as the beginning of a sentence."""
+    total = partitions.whole + partitions.short + partitions.unreadable
+    if count == total:
+        return "All files"
+    percent = 100 * count / total
+    shown = f"{percent:.1g}" if percent < 0.95 else f"{min(percent, 99):.0f}"
+    return f"About {shown} % of all files ({count} of {total} partitions)"
+
+
+def _neighbour_problems(seen: Snapshot, other: Neighbour) -> Iterator[Problem]:
+    if other.mismatch:
+        says = f"{other.name} {other.mismatch}."
+        means = "The two nodes do not work together."
+        yield Problem("neighbour_differs", "warn", other.name, says, means, (_FIX_CONFIGURATION,))
+    if other.away_s:
+        yield _away(seen, other)
+    if other.refilling:
+        yield Problem(
+            "disk_refills",
+            "note",
+            other.name,
+            f"{other.name} restores its lost data. "
+            f"{spoken_count(other.refilling, 'partition is', 'partitions are')} left.",
+            "Nothing is refused. Until it is done, its files have one copy less.",
+        )
+
+
+def _away(seen: Snapshot, other: Neighbour) -> Problem:
+    state = "was stopped" if other.liveness == "left" else "is away"
+    long = ", for over an hour" if other.away_s >= GONE_FOR_GOOD_S else ""
+    serves = seen.joined and seen.alive >= seen.needed and not seen.partitions.unreadable
+    harmless = " Nothing is refused, nothing is lost." if serves else ""
+    if serves and _may_lack_files(seen) and seen.copies_least < seen.copies:
+        harmless = " Some files of buckets with fewer copies may be out of reach."
+    kept = "Other nodes keep what is written for it."
+    if other.kept:
+        verb = "is" if other.kept == 1 else "are"
+        writes = spoken_count(other.kept, "write")
+        kept = f"{writes} {verb} kept for it on {spoken_names(other.keepers)}."
+    # The remedy that is more likely to be right comes first.
+    remedies = (_if_gone(seen, other.name), Remedy(f"Start {other.name} again."))
+    says, do = f"{other.name} {state}{long}.{harmless}", remedies[:: 1 if long else -1]
+    if other.is_removed:
+        says, do = _removal(seen, other.name)
+    return Problem("node_away", "warn", other.name, says, kept, do)
+
+
+def _may_lack_files(seen: Snapshot) -> bool:
+    """Return True if all copies of some files may be on members that are away."""
+    return 0 < seen.copies_least <= sum(other.away_s > 0 for other in seen.neighbours)
+
+
+def _removal(seen: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
+    """Return the sentence and the remedies for a member that is being removed."""
+    if not seen.change_needs:
+        wait = Remedy("Wait until its copies are made anew.", f"dynamo wait --node {seen.node}")
+        return f"{name} is away, and is being removed.", (wait,)
+    needed = spoken_names(seen.change_needs)
+    away = [o.name for o in seen.neighbours if o.away_s and o.name in seen.change_needs]
+    if not away:
+        return f"The removal of {name} waits for {needed}.", tuple(map(Remedy, seen.change_waits))
+    verb = "is" if len(away) == 1 else "are"
+    says = f"The removal of {name} waits, because {spoken_names(away)} {verb} away too."
+    return says, (Remedy(f"Start {spoken_names(away)} again."), *(_if_gone(seen, n) for n in away))
+
+
+def _if_gone(seen: Snapshot, name: str) -> Remedy:
+    """Return what to do if a member is gone for good, with a command that the cluster accepts."""
+    away = [other for other in seen.neighbours if other.away_s]
+    staying = seen.members - 1 - sum(other.is_removed for other in away)
+    can_agree = seen.members - len(away) >= majority(seen.members)
+    if can_agree and staying >= max(seen.copies, seen.copies_most):
+        advice, verb = "remove it. Its copies are then made anew.", "remove"
+    else:  # No other node could take its copies, or too few are left to change the ring.
+        advice, verb = "let an empty node take its place. This says how.", "replace"
+    risk = ""
+    # Two members may be the only ones that have acknowledged a write.
+    if len(away) > 1 or _may_lack_files(seen):
+        risk = "Some files may have no copy on the nodes that are up, and would be lost. "
+    command = f"dynamo ring {verb} {quote(name)} --node {seen.node}"
+    return Remedy(f"{risk}If {name} is gone for good with its disk, {advice}", command)
+
+
+def _clock_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield problems of clocks.
+
+    If most neighbours differ from this node in the same direction, its own clock is wrong.
+    """
+    there = sum(not other.away_s for other in seen.neighbours)
+    for word, sign in (("behind", 1), ("ahead of", -1)):
+        off = sorted(
+            other.clock_ahead_s * sign
+            for other in seen.neighbours
+            if other.clock_ahead_s * sign > CLOCK_S
+        )
+        if len(off) > 1 and len(off) > there / 2:
+            by = off[len(off) // 2]
+            yield _clock(seen.name, f"The clock of {seen.name} is {by:.0f} s {word} the others.")
+            return
+    for other in seen.neighbours:
+        by = other.clock_ahead_s
+        if abs(by) > CLOCK_S:
+            word = "ahead of" if by > 0 else "behind"
+            says = f"The clock of {other.name} is {abs(by):.0f} s {word} the clock of {seen.name}."
+            yield _clock(other.name, says)
+
+
+def _clock(about: str, says: str) -> Problem:
+    means = 'Times of files are wrong. In buckets with "conflicts": "latest" an old write may win.'
+    remedy = Remedy("Let the machine set its clock by NTP.", "timedatectl set-ntp true")
+    return Problem("clock_off", "warn", about, says, means, (remedy,))
+
+
+def _waiting_problems(seen: Snapshot) -> Iterator[Problem]:
+    for task in seen.paused:
+        resume = seen.ask(f"/v1/background/{task}/resume", " -X POST")
+        yield Problem(
+            "task_paused",
+            "note",
+            task,
+            f"The background task {task} is paused on {seen.name}.",
+            "Its work is not done until it is resumed or the node restarts.",
+            (Remedy("Resume it.", resume),),
+        )
+    if seen.change_waits:
+        says = f"The change of the ring waits. {' '.join(seen.change_waits)}"
+        yield Problem("change_waits", "note", seen.name, says, "Files are served as before.")
+    if seen.tombstones_wait:
+        files = spoken_count(seen.tombstones, "deleted file")
+        take = "takes" if seen.tombstones == 1 else "take"
+        says = f"{files} still {take} some room: {seen.tombstones_wait}."
+        means = "This has no other effect."
+        yield Problem("tombstones_wait", "note", seen.name, says, means)
+
+
+def _exposure_problems(seen: Snapshot) -> Iterator[Problem]:
+    if seen.flooded_at:
+        port = seen.flooded_at.rpartition(":")[2]
+        yield Problem(
+            "gossip_flooded",
+            "warn",
+            seen.name,
+            f"More UDP packets arrive at {seen.flooded_at} than {seen.name} can read. So it misses "
+            "some of the other nodes' packets.",
+            "Files are served as usual. But the nodes notice later that one of them is away.",
+            (
+                Remedy("See who sends them.", f"tcpdump -n -c 20 udp port {port}"),
+                Remedy("Let the firewall pass UDP to this port from the other nodes alone."),
+            ),
+        )
+    if seen.open_at:
+        yield Problem(
+            "open_to_strangers",
+            "warn",
+            seen.name,
+            f"Anybody who reaches {seen.open_at} can act as a member of this cluster.",
+            "A stranger can read, change and delete all files.",
+            (_GIVE_SECRET,),
+        )
+    if seen.open_to_clients:
+        yield Problem(
+            "open_to_clients",
+            "warn",
+            seen.name,
+            f"Anybody who reaches {seen.api} can use the store, because `access` is not set.",
+            "A stranger can read, change and delete all files.",
+            (
+                Remedy(
+                    "Give each client a key, and then set `access: keys`.", "dynamo key make NAME"
+                ),
+                Remedy("Or set `access: open` if strangers cannot reach this address."),
+            ),
+        )
+    yield from _certificate_problems(seen)
+    if seen.log_fault:
+        yield Problem(
+            "log_fails",
+            "warn",
+            seen.name,
+            f"The log of {seen.name} cannot be written: {seen.log_fault}.",
+            "No file is affected, but events are missing from the log.",
+            (Remedy("Make room on the disk of the log, or repair its folder."),),
+        )
+
+
+def _certificate_problems(seen: Snapshot) -> Iterator[Problem]:
+    for use, seconds in seen.certificates_end_s.items():
+        if seconds >= CERTIFICATE_S:
+            continue
+        days = int(seconds // 86400)
+        when = f"ends in {spoken_count(days, 'day')}" if days else "ends within a day"
+        if seconds < 0:
+            when = "has ended"
+        is_for_clients = use == "clients"
+        section = "tls" if is_for_clients else "cluster.tls"
+        yield Problem(
+            "certificate_ends" if is_for_clients else "member_certificate_ends",
+            "warn",
+            seen.name,
+            f"The certificate of {seen.name} for {use} {when}.",
+            f"Then {use} refuse to talk to this node.",
+            (Remedy(f"Put a new certificate into the files {section}.cert and {section}.key."),),
+        )

@@ -1,0 +1,155 @@
+"""Rules that find problems of a node's own disk. `dynamo.ops.problems.rules.cluster_rules` has all
+others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dynamo.ops.problems.rules.snapshot import DiskState, Problem, Remedy, Severity, Snapshot
+from dynamo.ops.room.rules import DAY_S, WEEK_S
+from dynamo.text.phrases import spoken_count, spoken_size
+
+MONTH_S = 30 * DAY_S
+TRUSTED_S = 3 * DAY_S
+"""A pace that is known for so long warns a month ahead. Any other warns a week ahead."""
+
+LOW_SHARE = 0.2
+"""Free part of a disk below which it has little room, unless the node's copies fit in again."""
+
+LOW_BYTES = 2 * 10**9
+"""The copies of a node count as at least so many bytes for that."""
+
+
+def disk_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the problems of this node's disk."""
+    yield from _failures(seen)
+    yield from _room_problems(seen)
+    yield from _damages(seen)
+    yield from _set_aside(seen)
+
+
+def _failures(seen: Snapshot) -> Iterator[Problem]:
+    disk, me = seen.disk, seen.name
+    means = f"{me} cannot store anything."
+    if seen.neighbours:
+        means += " Other nodes keep its writes meanwhile."
+    repair = Remedy(
+        "Put the folder back if it was moved, or mount or repair the disk. Restart the node if "
+        "this problem stays."
+    )
+    move = Remedy(
+        f"If the disk is broken, stop {me}, copy what can be read of its data directory to a new "
+        "disk, and start it there. It repairs what is damaged. Keep the old disk until then."
+    )
+    for fault in disk.faults:
+        says = f"The disk of {me} fails: {fault}"
+        yield Problem("disk_fails", "bad", me, says, means, (repair, move), stops=True)
+    if disk.silent_s:
+        says = f"The disk of {me} does not answer."
+        look = Remedy("Look for disk errors in the system's log.", "dmesg | tail")
+        yield Problem("disk_hangs", "bad", me, says, means, (look,), stops=True)
+
+
+def _room_problems(seen: Snapshot) -> Iterator[Problem]:
+    disk, me = seen.disk, seen.name
+    make_room = Remedy("Make room, or add a node.", f"df -h '{disk.where}'")
+    if disk.limit:
+        means = f"{disk.limit} {me} stores no new files. It still reads and deletes."
+        more = Remedy(
+            "Raise the limit on addresses (`ulimit -v`, `LimitAS`) if there is one, and restart. "
+            "Otherwise add a node, or use a kernel with longer addresses."
+        )
+        yield Problem(
+            "disk_full", "bad", me, f"The store of {me} is full.", means, (more,), stops=True
+        )
+    elif disk.full:
+        means = (
+            f"{me} stores no new files. It still reads and deletes, because it has reserved room "
+            "for that."
+        )
+        says = f"The disk of {me} is full."
+        yield Problem("disk_full", "bad", me, says, means, (make_room,), stops=True)
+    elif says := _early_warning(disk, me):
+        yield Problem("disk_fills", "warn", me, says, "No file is affected yet.", (make_room,))
+
+
+def _early_warning(disk: DiskState, me: str) -> str:
+    """Return a sentence if the disk will soon be full or has little room, else ""."""
+    ahead_s = MONTH_S if disk.pace_known_s >= TRUSTED_S else WEEK_S
+    if disk.full_in_s is not None and disk.full_in_s < ahead_s:
+        hours = max(round(disk.full_in_s / 3600), 1)
+        soon = f"{hours / 24:.0f} days" if hours >= 48 else spoken_count(hours, "hour")
+        return f"The disk of {me} will be full in {soon} if it goes on like this."
+    # A small store on a large disk that other programs have filled is in no danger.
+    if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
+        return f"The disk of {me} has only {spoken_size(disk.free)} left for new files."
+    return ""
+
+
+def _damages(seen: Snapshot) -> Iterator[Problem]:
+    disk, me, part = seen.disk, seen.name, seen.part
+    if disk.restored:
+        yield Problem(
+            "folders_missing",
+            "note",
+            me,
+            f"Folders disappeared from {disk.where}, and {me} made them again.",
+            "If files were in them, the node fetches copies from other nodes.",
+            (Remedy(f"Keep clean-up jobs away from {disk.where}."),),
+        )
+    if disk.lost:
+        yield Problem(
+            "files_lost",
+            "bad",
+            me,
+            f"{spoken_count(disk.lost, 'file')} on {part} {'is' if disk.lost == 1 else 'are'} "
+            "damaged, and no other node has a good copy.",
+            f"{'It' if disk.lost == 1 else 'They'} cannot be read any more.",
+            (
+                Remedy(
+                    "Store such files again, or delete them. `dynamo ls --recursive` marks them."
+                ),
+            ),
+        )
+    if disk.damaged:
+        says = (
+            f"{spoken_count(disk.damaged, 'copy', 'copies')} on the disk of {part} "
+            f"{'is' if disk.damaged == 1 else 'are'} damaged."
+        )
+        again = Remedy("Replace the disk if this happens again.")
+        if seen.neighbours:
+            means = "Other nodes send good copies to replace what is damaged."
+            yield Problem("copies_damaged", "warn", me, says, means, (again,))
+        else:
+            means = (
+                "There is no other node with a copy, so the files with these parts cannot be read."
+            )
+            restore = Remedy("Store these files again from a backup, or delete them.")
+            yield Problem("copies_damaged", "bad", me, says, means, (restore, again))
+
+
+def _set_aside(seen: Snapshot) -> Iterator[Problem]:
+    aside, me = seen.disk.set_aside, seen.name
+    if aside.stores:
+        worst = max(reversed(aside.stores), key=lambda store: store.is_loss)
+        remedies = [
+            Remedy("Look for disk errors in the system's log.", "dmesg | tail"),
+            Remedy(f"When no file is missing any more, move {worst.folder} away to end this note."),
+        ]
+        if worst.is_loss:
+            remedies.insert(0, Remedy("Store lost files again from a backup."))
+        says = f"The store of {seen.part} was damaged, and {me} has rebuilt it."
+        severity: Severity = "warn" if worst.is_loss else "note"
+        yield Problem("store_rebuilt", severity, me, says, worst.report, tuple(remedies))
+    if aside.unclaimed:
+        yield Problem(
+            "chunks_unclaimed",
+            "note",
+            me,
+            f"{aside.unclaimed} has contents of files that the store of {me} does not know.",
+            "They may belong to a newer or a lost store. They take room, and are never deleted.",
+            (
+                Remedy("If a newer store exists, stop the node and put that one back."),
+                Remedy(f"When no file is missing any more, move {aside.unclaimed} away."),
+            ),
+        )

@@ -1,0 +1,155 @@
+"""Rules that find problems between nodes, and files that clients use in a harmful way.
+
+`dynamo.ops.problems.rules.cluster_rules` has the rules about a member that is away.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
+from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
+from dynamo.text.phrases import spoken_count, spoken_names
+
+TOGETHER_S = 3.0
+"""Members that die at the same moment are noticed within so many seconds."""
+
+
+def member_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the problems of members that are up, and of members that went away together."""
+    for other in seen.neighbours:
+        if other.undelivered and not other.tcp_blocked:
+            yield _undelivered(seen, other)
+        if other.udp_blocked:
+            yield _udp_blocked(seen, other)
+    yield from _zone_problems(seen)
+    if len(seen.releases) > 1:
+        yield _mixed_releases(seen)
+    if seen.crowded:
+        yield _crowded_files(seen)
+
+
+def tcp_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield the problems of TCP ports that do not answer, while gossip over UDP passes."""
+    blocked = [other for other in seen.neighbours if other.tcp_blocked]
+    up = [other for other in seen.neighbours if not other.away_s]
+    # If both ways fail, the other member's problem says it.
+    callers = set(seen.unreached_by) - {other.name for other in blocked}
+    if callers:
+        yield _port_closed(seen.name, seen.address, spoken_names(callers))
+    if len(blocked) < max(len(up), 2):
+        yield from (_port_closed(other.name, other.address, seen.name) for other in blocked)
+        return
+    where = spoken_names(other.address for other in blocked)
+    yield Problem(
+        "tcp_blocked",
+        "warn",
+        seen.name,
+        f"{seen.name} cannot open TCP connections to {where}, although gossip passes.",
+        f"Requests of clients to {seen.name} fail. The other nodes go on.",
+        (Remedy(f"Let the firewall of {seen.name} pass outgoing TCP to these ports."),),
+    )
+
+
+def _port_closed(name: str, address: str, callers: str) -> Problem:
+    # Both sides say the same sentence, so that `dynamo doctor` shows it once.
+    return Problem(
+        "port_closed",
+        "warn",
+        name,
+        f"{name} is up, but TCP connections to its cluster port {address} fail.",
+        f"Seen by {callers}. Other nodes keep what is written for {name}, and nothing is lost.",
+        (
+            Remedy(
+                f"Let the firewalls pass TCP from {callers} to {address}. The cluster port needs "
+                "both TCP and UDP."
+            ),
+        ),
+    )
+
+
+def _undelivered(seen: Snapshot, other: Neighbour) -> Problem:
+    me, name = seen.name, other.name
+    writes = spoken_count(other.undelivered, "write")
+    return Problem(
+        "hints_stay",
+        "warn",
+        name,
+        f"{name} is up, but {me} cannot hand over {writes} that {name} has missed.",
+        f"Reads get these files from other nodes. Until {name} has them, they have one copy less.",
+        (
+            Remedy(f"Look for the reason in the log of {me}."),
+            Remedy(
+                "See whether the task handoff is paused or has little time.",
+                seen.ask("/v1/background"),
+            ),
+        ),
+    )
+
+
+def _udp_blocked(seen: Snapshot, other: Neighbour) -> Problem:
+    remedy = f"Let the firewalls pass UDP between {seen.address} and {other.address}, both ways."
+    if other.is_of_other_family:
+        remedy = (
+            f"One of {seen.address} and {other.address} has only IPv4, and the other only IPv6. "
+            'Give both nodes addresses of one family, or the host "[::]" in listen.cluster.'
+        )
+    return Problem(
+        "udp_blocked",
+        "warn",
+        other.name,
+        f"{other.name} answers {seen.name} over TCP, but not over UDP.",
+        "Files are served as usual. But the nodes notice later that one of them is away.",
+        (Remedy(remedy),),
+    )
+
+
+def _zone_problems(seen: Snapshot) -> Iterator[Problem]:
+    """Yield a problem for each zone of which several members died at the same time."""
+    died: dict[str, list[tuple[float, str]]] = {}
+    for other in seen.neighbours:
+        if other.died_s is not None:
+            died.setdefault(other.zone, []).append((other.died_s, other.name))
+    for zone, found in sorted(died.items()):
+        latest = min(found)[0]
+        names = [name for died_s, name in found if died_s - latest <= TOGETHER_S]
+        if len(names) > 1:
+            yield Problem(
+                "zone_away",
+                "warn",
+                zone,
+                f"{spoken_names(names)} of zone {zone} went away at the same moment.",
+                "Probably something that they share has failed, such as a switch or the power.",
+                (Remedy(f"Look at what the machines of zone {zone} share, before each of them."),),
+            )
+
+
+def _mixed_releases(seen: Snapshot) -> Problem:
+    told = ", ".join(
+        f"{release or 'an older one'} ({spoken_names(names)})"
+        for release, names in sorted(seen.releases.items())
+    )
+    return Problem(
+        "releases_mixed",
+        "note",
+        seen.name,
+        f"The nodes have run different releases for over a day: {told}.",
+        "They work together, but an upgrade should be finished.",
+        (Remedy("Upgrade the rest, one node after the other."),),
+    )
+
+
+def _crowded_files(seen: Snapshot) -> Problem:
+    """Return one problem for all files with many versions. The worst of them is named."""
+    name, count = max(seen.crowded.items(), key=lambda item: (item[1], item[0]))
+    others = len(seen.crowded) - 1
+    has = "other file has" if others == 1 else "other files have"
+    more = f" {others} {has} over {VERSIONS_MANY}." if others else ""
+    return Problem(
+        "many_versions",
+        "warn",
+        seen.name,
+        f"The file {name} has {count} versions that do not know of each other.{more}",
+        f"Each read and write carries all of them. At {VERSIONS_MAX}, writes are refused.",
+        (Remedy("Let clients send back the X-Dynamo-Context of their last read with each write."),),
+    )

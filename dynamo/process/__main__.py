@@ -1,0 +1,21 @@
+"""The program of one process of a host. The supervisor runs it with its own process id."""
+
+import ctypes
+import os
+import signal
+import sys
+
+PR_SET_PDEATHSIG = 1
+
+# This comes before the imports, which take a second. A member ends with its supervisor, so that
+# `kill -9` ends a whole host and leaves nothing that holds its ports and its data.
+ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
+if sys.argv[1:2] != [str(os.getppid())]:
+    sys.exit("This is a part of a node. Start the node with: twistd -n dynamo --conf FILE")
+# A terminal sends its signals to all processes of the host. The supervisor acts on them.
+for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(number, signal.SIG_IGN)
+
+from dynamo.process.member import run  # noqa: E402
+
+run()

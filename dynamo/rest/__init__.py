@@ -1,0 +1,1 @@
+"""The REST API for buckets and files: the forms, and `/v1`."""

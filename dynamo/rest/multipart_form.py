@@ -1,0 +1,262 @@
+"""HTML forms, read as a stream: plain fields in memory, files in pieces.
+
+`Form` yields the parts of a `multipart/form-data` body (RFC 7578) in their order. A file is a
+`ByteSource` that the caller must read before it asks for the next part. The body is only read as
+fast as the caller reads the parts, so a file of any size passes through little memory.
+The number of parts and the size of a plain field are limited.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Mapping
+from email.utils import decode_rfc2231
+from urllib.parse import unquote
+
+import attrs
+from multipart import (
+    MultipartError,
+    MultipartSegment,
+    ParserLimitReached,
+    PushMultipartParser,
+    parse_options_header,
+)
+
+from dynamo.errors import BadRequest, TooLarge
+from dynamo.http.request import Request
+from dynamo.http.request_body import SMALL_READ, StreamingBody, read_all
+from dynamo.kernel.coordinator.requests import ByteSource
+from dynamo.rest.parameters import WRITE_OPTIONS, read_pairs
+from dynamo.rest.write_headers import FILE, check_signed, read_small, refuse_unheeded
+from dynamo.runtime.memory_budget import MemoryLease
+
+OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
+"""Query parameters of `/v1`. A form with a field of such a name is refused, not misunderstood."""
+PARTS_MAX = 32
+FIELD_BYTES_MAX = 20 * 1024
+URLENCODED_BYTES_MAX = 256 * 1024
+BOUNDARY_CHARS_MAX = 200
+_READ_BYTES = 64 * 1024
+_OPTION = re.compile(r';\s*([\w*]+)=("[^"]*"|[^;]*)')
+
+
+@attrs.define(eq=False)
+class FormPart:
+    """A part of a form: a plain field or a file. Its bytes are read as from a `ByteSource`."""
+
+    name: str
+
+    filename: str | None
+    """The file's name as the client sent it, None for a plain field."""
+
+    fields: dict[bytes, bytes]
+    """The part's headers by lower-case name, without Content-Disposition, which names the part."""
+
+    _form: Form
+
+    length: int | None = None
+    """Always None: the length is unknown until the boundary behind the part arrives."""
+    _held: deque[bytes] = attrs.field(factory=deque, init=False)
+    _ended: bool = attrs.field(default=False, init=False)
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes of the part, or fewer at its end."""
+        room = await self._form.make_room(size)
+        try:
+            return await self._read(size)
+        finally:
+            if room is not None:
+                room.free()
+
+    async def _read(self, size: int) -> bytes:
+        taken: list[bytes] = []
+        while size:
+            if not self._held and not await self._more():
+                break
+            piece = self._held.popleft()
+            if len(piece) > size:
+                self._held.appendleft(piece[size:])
+                piece = piece[:size]
+            taken.append(piece)
+            size -= len(piece)
+        return b"".join(taken)
+
+    async def skip(self) -> None:
+        """Read the rest of the part and discard it."""
+        self._held.clear()
+        while await self._more():
+            self._held.clear()
+
+    async def _more(self) -> bool:
+        """Wait for more bytes of the part. Return False at its end."""
+        if self._ended:
+            return False
+        event = await self._form.event()
+        if event is None:
+            self._ended = True
+            return False
+        assert isinstance(event, bytes | bytearray)
+        self._held.append(bytes(event))
+        return True
+
+
+class Form:
+    """The parts of one multipart body."""
+
+    def __init__(
+        self,
+        body: ByteSource,
+        boundary: str,
+        parts_max: int = PARTS_MAX,
+        heeded: frozenset[bytes] = FILE,
+        signed_in: Mapping[bytes, bytes] = {},
+    ) -> None:
+        """`heeded` has the headers of a part that have an effect. Others like them are refused.
+
+        `signed_in` are headers in which the client may have signed the SHA-256 of the body. If the
+        body has another one, reading the last part fails.
+        """
+        self._body, self._checked = body, check_signed(body, signed_in)
+        self._events: deque[MultipartSegment | bytes | None] = deque()
+        self._finished = False
+        self._heeded = heeded
+        try:
+            self._parser = PushMultipartParser(boundary, max_segment_count=parts_max)
+        except MultipartError:
+            raise _bad() from None
+
+    async def make_room(self, size: int) -> MemoryLease | None:
+        """Wait until the memory budget has room for `size` bytes of a part.
+
+        Return None if no room is needed, because the read is small or the body is in memory.
+        """
+        if isinstance(self._body, StreamingBody) and size > SMALL_READ:
+            return await self._body.make_room(size)
+        return None
+
+    async def parts(self) -> AsyncIterator[FormPart]:
+        """Yield the parts in order. Skip what the caller has not read of the previous one."""
+        while not await self._at_end():
+            segment = await self.event()
+            assert isinstance(segment, MultipartSegment)
+            part = FormPart(*_names_of(segment), _fields_of(segment), self)
+            refuse_unheeded(part.fields, self._heeded)
+            yield part
+            await part.skip()
+
+    async def event(self) -> MultipartSegment | bytes | None:
+        """Return the next event: the headers of a part, some of its bytes, or None at its end."""
+        if await self._at_end():
+            raise BadRequest("bad_form", "The form ended in the middle of a part.")
+        return self._events.popleft()
+
+    async def _at_end(self) -> bool:
+        """Read until the parser has an event. Return True if the form has ended instead."""
+        while not self._events and not self._finished:
+            data = await self._checked.read(_READ_BYTES)
+            try:
+                if data:
+                    self._events.extend(self._parser.parse(data))
+                else:
+                    self._finished = True
+                    self._parser.close()
+            except ParserLimitReached:
+                detail = "The form has too many parts, or a part has too many or too long headers."
+                raise BadRequest("bad_form", detail) from None
+            except MultipartError:
+                raise _bad() from None
+        return not self._events
+
+
+def multipart_boundary(request: Request) -> str | None:
+    """Return the boundary of a multipart form, or None if the request has another type."""
+    kind, options = parse_options_header(request.header(b"content-type") or "")
+    if kind != "multipart/form-data":
+        return None
+    boundary = options.get("boundary", "")
+    if not boundary or len(boundary) > BOUNDARY_CHARS_MAX:
+        raise BadRequest("bad_form", "The multipart Content-Type has no usable boundary.")
+    return str(boundary)
+
+
+async def read_field(part: FormPart) -> bytes:
+    """Return the value of a plain field. Raise `TooLarge` above `FIELD_BYTES_MAX`."""
+    return await read_all(part, FIELD_BYTES_MAX, f"form field {part.name!r}")
+
+
+async def read_fields(request: Request) -> dict[str, bytes]:
+    """Read a multipart or URL-encoded form and return its plain fields. Skip files."""
+    fields: dict[str, bytes] = {}
+    boundary = multipart_boundary(request)
+    if boundary is not None:
+        form = Form(request.body, boundary, signed_in=request.head.fields)
+        async for part in form.parts():
+            if part.filename is None:
+                add_field(fields, part.name, await read_field(part))
+        return fields
+    data = await read_small(request, URLENCODED_BYTES_MAX, "form")
+    kind, _ = parse_options_header(request.header(b"content-type") or "")
+    if data and kind != "application/x-www-form-urlencoded":
+        raise BadRequest(
+            "bad_form", "Send multipart/form-data or application/x-www-form-urlencoded."
+        )
+    for name, value in read_pairs(data, "bad_form"):
+        if len(value) > FIELD_BYTES_MAX:
+            raise TooLarge("form field", FIELD_BYTES_MAX)
+        add_field(fields, name.decode("utf-8", "replace"), value)
+    return fields
+
+
+def add_field(fields: dict[str, bytes], name: str, value: bytes) -> None:
+    """Add a field to `fields`. Refuse a field that is sent twice or is a parameter of `/v1`."""
+    refuse_options((name,))
+    if name in fields:
+        raise BadRequest("bad_form", f"The form has the field {name!r} twice.")
+    fields[name] = value
+
+
+def refuse_options(names: Iterable[str]) -> None:
+    """Refuse parameters that only have an effect under `/v1`, such as `w`.
+
+    If they were ignored, a client would believe in a quorum that does not hold. Other unknown names
+    are harmless, for example that of the form's button.
+    """
+    for name in names:
+        if name in OPTIONS:
+            raise BadRequest(
+                "bad_form",
+                f"The parameter {name!r} has no effect here. Only requests under `/v1` support it.",
+            )
+
+
+def _names_of(segment: MultipartSegment) -> tuple[str, str | None]:
+    """Return the name of a part, and that of its file.
+
+    RFC 7578 forbids `filename*=` and `name*=` (RFC 2231), so `multipart` ignores them. But urllib3
+    before 1.25 sends only these for a name that is not ASCII, and .NET sends both forms.
+    """
+    options = _OPTION.findall(segment.header("Content-Disposition", ""))
+    encoded = {name.lower(): _decode_option(value) for name, value in options if name[-1] == "*"}
+    return encoded.get("name*", segment.name or ""), encoded.get("filename*") or segment.filename
+
+
+def _decode_option(value: str) -> str:
+    """Return the text in a value such as `utf-8''b%C3%BCro` (RFC 8187)."""
+    charset, _, text = decode_rfc2231(value.strip().strip('"'))
+    return unquote(text, "latin-1" if (charset or "").lower() == "iso-8859-1" else "utf-8")
+
+
+def _fields_of(segment: MultipartSegment) -> dict[bytes, bytes]:
+    """Return a part's headers by lower-case name, without Content-Disposition."""
+    fields = {name.lower().encode(): value.strip().encode() for name, value in segment.headerlist}
+    fields.pop(b"content-disposition", None)
+    return fields
+
+
+def _bad() -> BadRequest:
+    return BadRequest(
+        "bad_form",
+        "The form is not valid multipart. It may be cut off, or have another boundary than its "
+        "Content-Type says. Let the client set that header itself, as `curl -F` does.",
+    )

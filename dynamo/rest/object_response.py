@@ -1,0 +1,313 @@
+"""The response to a GET or HEAD of a file: conditions, byte ranges and the bytes.
+
+A small file is sent together with the headers. A large one is streamed as fast as the client reads.
+The headers of a stream are held back until the first piece of the file is here. An error until then
+still gets a proper status. After a later error the connection is broken off, so that the client
+does not take a part of the file for the whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Annotated, Any
+from wsgiref.handlers import format_date_time
+
+import msgspec
+
+from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
+from dynamo.features.encryption.service import KEY_META
+from dynamo.http.errors import Answer
+from dynamo.http.openapi.operation import Named, Returned, about
+from dynamo.http.request import Request
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.metadata import HIDDEN_MARK, HTTP_MARK
+from dynamo.kernel.model.record import Version
+from dynamo.rest.conditional_requests import RangeNotSatisfiable, applies, evaluate, parse_range
+from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
+from dynamo.rest.reading.conditions import OF_READS, unquote_star
+from dynamo.rest.reading.metadata import STORED
+
+UNTYPED = "application/octet-stream"
+
+LOOKS_MAX = 3
+"""Attempts to read a file that is replaced again and again while it is read."""
+
+DAY_S = 24 * 60 * 60
+
+_META_PREFIX = b"X-Dynamo-Meta-"
+_WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
+"""Headers that a cache needs to renew its copy (RFC 9110 §15.4.5)."""
+_ACCEPTS = (b"Accept-Ranges", b"bytes")
+# Anyone may store an HTML file, and a browser would run its scripts with this node's origin. These
+# headers prevent that.
+_NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
+_SANDBOX = (b"Content-Security-Policy", b"sandbox")
+
+Headers = list[tuple[bytes, bytes]]
+
+Binary = Annotated[str, msgspec.Meta(extra_json_schema={"format": "binary"})]
+ANY_CONTENT = {UNTYPED: Binary, "*/*": Any}
+"""The content of a file, for the description of a route."""
+
+COORDINATOR: Named = {"X-Dynamo-Coordinator": about(str, "The node that did the request.")}
+NODES: Named = {
+    **COORDINATOR,
+    "X-Dynamo-Replicas": about(str, "The nodes that had answered by then, with commas."),
+}
+FOUND: Named = {
+    **NODES,
+    "X-Dynamo-Context": about(str, "Send this with a write, to replace just what you have read."),
+}
+READ_HEADERS: Named = {
+    "Range": about(str, "One range of bytes, such as `bytes=0-1023`. Any other is ignored."),
+    "If-Range": about(str, "Send the whole file unless it has this ETag."),
+    **UNLESS_KNOWN,
+    "If-Match": about(str, "Answer with 412 unless the ETag is one of these."),
+    "If-Modified-Since": about(str, "Answer with 304 unless the file is newer than this date."),
+    "If-Unmodified-Since": about(str, "Answer with 412 if the file is newer than this date."),
+}
+READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
+
+
+def describe_content(more: Named) -> dict[int, Returned]:
+    """Return the answers of `serve_version`, for a route that adds these headers."""
+    headers = {**VERSION_TAG, "Last-Modified": about(str, "The time of the write."), **more}
+    covered = {"Content-Range": about(str, "`bytes FIRST-LAST/SIZE`")}
+    whole = "The file, with the Content-Type and the other headers that were stored with it."
+    return {
+        200: Returned(ANY_CONTENT, whole, headers),
+        206: Returned(ANY_CONTENT, "The range of the file.", headers | covered),
+        304: Returned(None, UNCHANGED.text, headers),
+    }
+
+
+class ObjectReplaced(MissingChunks):
+    """A version whose chunks a newer write removed before any of its bytes were sent."""
+
+
+async def serve_despite_replacement(
+    answer: Callable[[], Awaitable[Answer | None]],
+) -> Answer | None:
+    """Return the result of `answer`, which looks up and sends a file.
+
+    If a write replaces the file in between, call `answer` again, `LOOKS_MAX` times in all.
+    """
+    for _ in range(LOOKS_MAX - 1):
+        try:
+            return await answer()
+        except ObjectReplaced:
+            continue
+    return await answer()
+
+
+class Presentation(msgspec.Struct, frozen=True, kw_only=True):
+    """The way in which an API shows a version, as far as it differs from the usual one."""
+
+    etag: str = ""
+    """The ETag to send instead of the stored one."""
+
+    stored: Headers | None = None
+    """The headers to send instead of those that were stored with the file."""
+
+    part: tuple[int, int] | None = None
+    """The first byte to send and the byte behind the last one, if the client asked for a part."""
+
+    head_has_ranges: bool = False
+    """True if the answer to a HEAD describes the range that the request asks for."""
+
+    customer_key: bytes | None = None
+    """The key to decrypt the file with, if the client keeps it."""
+
+    is_sandboxed: bool = True
+    """True if browsers must not run the scripts of an HTML file. They would run on behalf of other
+    files of the same host."""
+
+
+USUAL = Presentation()
+
+
+async def serve_version(
+    request: Request,
+    coordinator: Coordinator,
+    found: ReadResult,
+    version: Version,
+    content_type: str,
+    more: Headers,
+    shown: Presentation = USUAL,
+) -> Answer | None:
+    """Answer a GET or HEAD with `version`. `more` has further headers to send.
+
+    Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
+    `ObjectReplaced` if the version was replaced before anything was sent.
+    """
+    etag, stored = f'"{shown.etag or version.etag}"', shown.stored
+    modified_s = wall_ms_of(version.stamp) // 1000
+    modified = http_date(modified_s)
+    headers = [
+        (b"ETag", etag.encode()),
+        (b"Last-Modified", modified.encode()),
+        *more,
+    ]
+    fields = request.head.fields
+    if not OF_READS.isdisjoint(fields) and _not_modified(request, etag, modified_s):
+        return Answer(304, headers + _for_caches(version, stored))
+    headers += meta_headers(version) if stored is None else stored
+    headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, _NO_SNIFFING)
+    if shown.is_sandboxed:
+        headers.append(_SANDBOX)
+    start, stop, status = 0, version.size, 200
+    span = shown.part
+    has_range = b"range" in fields and (request.method == b"GET" or shown.head_has_ranges)
+    if has_range and applies(request.header(b"if-range"), etag):
+        span = parse_range(request.header(b"range") or "", version.size)
+    if span is not None:
+        start, stop = span
+        status = 206
+        if start < stop:  # No range can describe an empty part.
+            covered = b"bytes %d-%d/%d" % (start, stop - 1, version.size)
+            headers.append((b"Content-Range", covered))
+    if not version.stripped and not version.chunks and KEY_META not in version.meta:
+        body = version.body if status == 200 else version.body[start:stop]
+        return Answer(status, headers, body)
+    headers.append((b"Content-Length", b"%d" % (stop - start)))
+    if request.method == b"HEAD" or start == stop:
+        request.begin(status, headers)
+        return None
+    pieces = coordinator.stream(found, version, start, stop, shown.customer_key)
+    await _stream(request, status, headers, pieces, stop - start)
+    return None
+
+
+async def _stream(
+    request: Request, status: int, headers: Headers, pieces: AsyncIterator[bytes], size: int
+) -> None:
+    """Send `size` bytes to the client. The headers go out with the first piece."""
+    left, dropped = size, False
+    try:
+        async for piece in pieces:
+            is_first, left = left == size, left - len(piece)
+            if left < 0:
+                break
+            if is_first:
+                piece = request.make_head(status, headers) + piece
+            await request.send(piece)
+    except MissingChunks as error:
+        if left == size:
+            raise ObjectReplaced(error.digests) from error
+        raise
+    except GeneratorExit:
+        # This coroutine is being discarded, not cancelled. Python does not let it wait any more, so
+        # it cannot close `pieces`, which is discarded as well.
+        dropped = True
+        raise
+    finally:
+        close: Any = getattr(pieces, "aclose", None)
+        if close is not None and not dropped:
+            await close()
+    if left:
+        raise QuorumNotMet("read", 0, 1, "the bytes found are not as many as were announced")
+
+
+def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
+    """Return True if the client has this version already.
+
+    Raise `PreconditionFailed` if the client has asked for another version.
+    """
+    outcome = evaluate(
+        etag,
+        modified_s,
+        if_match=unquote_star(request.header(b"if-match")),
+        if_unmodified_since=request.header(b"if-unmodified-since"),
+        if_none_match=unquote_star(request.header(b"if-none-match")),
+        if_modified_since=request.header(b"if-modified-since"),
+    )
+    if outcome == "failed":
+        raise PreconditionFailed(
+            "The file is not the version that the request's precondition names."
+        )
+    return outcome == "not_modified"
+
+
+def _for_caches(version: Version, shown: Headers | None) -> Headers:
+    """Return the stored headers for status 304. `shown` is as `Presentation.stored`."""
+    return [
+        (name, value)
+        for name, value in (meta_headers(version) if shown is None else shown)
+        if name in _WITH_304 or name.startswith(_META_PREFIX)
+    ]
+
+
+def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
+    """Return the headers that were stored with a file. The client's own ones get the `prefix`."""
+    headers = []
+    for name, value in version.meta.items():
+        if not name.startswith(HTTP_MARK):
+            headers.append((prefix + name.encode(), header_value(value)))
+        elif not name.startswith(HIDDEN_MARK):
+            headers.append((STORED[name[1:].encode()], header_value(value)))
+    return headers
+
+
+def found_headers(coordinator: Coordinator, found: ReadResult) -> Headers:
+    """Return the headers that name the replicas that answered, and the context for a write."""
+    return [
+        *node_headers(found.coordinator, found.replicas),
+        (b"X-Dynamo-Context", context_token(coordinator, found).encode()),
+    ]
+
+
+@lru_cache(maxsize=1024)
+def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the headers that name the nodes of a coordinator and of the replicas."""
+    return (
+        (b"X-Dynamo-Coordinator", header_value(host_of(coordinator))),
+        (b"X-Dynamo-Replicas", header_value(", ".join(hosts_of(replicas)))),
+    )
+
+
+def context_token(coordinator: Coordinator, found: ReadResult) -> str:
+    """Return the file's causal context as a token.
+
+    A client sends it back with its next write, which then replaces exactly the versions that the
+    client has seen (Dynamo paper, §4.4).
+    """
+    return coordinator.tokens.encode(found.record.context, found.bucket.bucket_id, found.key)
+
+
+def timestamp(wall_ms: int) -> str:
+    """Format milliseconds since the epoch as RFC 3339 in UTC, with milliseconds."""
+    return f"{_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
+
+
+@lru_cache(maxsize=64)
+def _second(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat()
+
+
+def http_date(seconds: int) -> str:
+    """Format seconds since the epoch as the headers of HTTP want it (RFC 9110 §5.6.7)."""
+    day, rest = divmod(seconds, DAY_S)
+    return f"{_date(day)} {rest // 3600:02}:{rest // 60 % 60:02}:{rest % 60:02} GMT"
+
+
+@lru_cache(maxsize=1000)
+def _date(day: int) -> str:
+    return format_date_time(day * DAY_S)[: len("Sun, 06 Nov 1994")]
+
+
+def header_value(text: str) -> bytes:
+    """Return text as the value of a header.
+
+    Line ends and NUL become spaces, so that no stored text can add headers of its own.
+    """
+    if text.isprintable():
+        return text.encode()
+    return text.encode().translate(_LINE_ENDS)
+
+
+_LINE_ENDS = bytes(32 if byte in (0, 10, 13) else byte for byte in range(256))

@@ -1,0 +1,62 @@
+"""The route of the OpenAPI document."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+from blake3 import blake3
+from klein import Klein
+from twisted.internet.defer import DeferredLock
+
+from dynamo.http.errors import JSON, Answer
+from dynamo.http.openapi.operation import Returned, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.openapi_document import build_document
+from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
+from dynamo.runtime.worker_threads import Run
+
+
+class OpenApi:
+    """The route `/openapi.json`, which describes `apps` and itself.
+
+    `aside` runs a long computation outside the reactor's thread. The document is built there, when
+    the first client asks for it. `is_open` is True if clients need no key.
+    """
+
+    app = ApiRoutes()
+
+    def __init__(self, apps: Sequence[Klein], aside: Run, *, is_open: bool = False) -> None:
+        self._apps, self._aside, self._is_open = apps, aside, is_open
+        self._building = DeferredLock()
+        self._built: tuple[str, bytes] | None = None
+
+    @app.route("/openapi.json", methods=["GET"])
+    @describe(
+        "Node",
+        headers=UNLESS_KNOWN,
+        answers={
+            200: Returned({JSON.decode(): dict[str, Any]}, "OpenAPI 3.1.", VERSION_TAG),
+            304: UNCHANGED,
+        },
+    )
+    async def get_description(self, request: Request) -> Answer:
+        """Get this description of the API."""
+        async with self._building:
+            if self._built is None:
+                self._built = await self._aside(self._build)
+        etag, body = self._built
+        headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
+        if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) != "serve":
+            return Answer(304, headers)
+        return Answer(200, [(b"Content-Type", JSON), *headers], body)
+
+    def _build(self) -> tuple[str, bytes]:
+        """Return the ETag and the bytes of the document."""
+        body = msgspec.json.encode(
+            build_document([*self._apps, OpenApi.app], is_open=self._is_open)
+        )
+        return f'"{blake3(body).hexdigest(16)}"', body

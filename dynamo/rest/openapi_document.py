@@ -1,0 +1,235 @@
+"""Builds the OpenAPI document from Klein apps."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from http import HTTPStatus
+from typing import Any
+
+import attrs
+from klein import Klein
+from msgspec import structs
+from werkzeug.routing import Rule
+
+from dynamo import __version__
+from dynamo.errors import DynamoError, NoSuchBucket
+from dynamo.features.access.route_rights import FOR_BROWSERS, need_of
+from dynamo.http.error_json import FailureJson, ProblemDocument
+from dynamo.http.errors import JSON, PROBLEM, STATUSES, status_of
+from dynamo.http.openapi.operation import (
+    Body,
+    Named,
+    Returned,
+    RouteDescription,
+    Tag,
+    about,
+    description_of,
+)
+from dynamo.http.openapi.schemas import Schemas, for_clients
+from dynamo.http.openapi.security import SCHEMES, security_of
+from dynamo.rest.object_response import UNTYPED
+from dynamo.rest.parameters import BucketName, FileName
+
+INTRODUCTION = """A leaderless object store. Every node serves all of this, so ask any of them.
+
+Files can be stored with HTML forms, or under `/v1`, which also has concurrent versions, quorums,
+conditions and listings. S3 has a port of its own, and is not described here.
+
+Each path that takes GET also takes HEAD. Answers may get more fields in later releases.
+`docs/API.md` in the source explains contexts, quorums and conditions, with examples.
+"""
+
+TAGS: dict[Tag, str] = {
+    "Forms": "Buckets and files by HTML forms, as `curl -F` sends them.",
+    "Buckets": "Buckets, their properties and their settings.",
+    "Files": "Store, read, list and delete files.",
+    "Versions": "Old versions and deleted files, in buckets with versioning.",
+    "Changes": "The feed of a bucket, and the state of its webhooks and mirrors.",
+    "Mirrors": "Copies of a bucket in another store.",
+    "Keys": "Access keys, their rights, and links that need no key.",
+    "Cluster": "Members, the ring, room and problems.",
+    "Node": "Health, metrics and background work of the node that answers.",
+}
+
+_OF_ALL = {
+    400: "The request is not valid. `detail` says why.",
+    403: "The credential is missing or wrong, or does not allow this.",
+    414: "The path and the query are too long.",
+    421: "The node does not answer to this host name or port.",
+    431: "The headers are too long.",
+    500: "The node had an unexpected error. Its log has the details.",
+    503: "Too few nodes answered, or this one is busy or not ready. Try again, or another node.",
+    507: "The disks have no room for this.",
+}
+_OF_CHANGES = {
+    408: "The body did not arrive in time.",
+    413: "The body or the metadata are too large.",
+    415: "The body has a type or an encoding that is not taken here.",
+    501: "A header asks for something that this route does not do.",
+}
+_OF_BROWSERS = {401: "The access key is missing or wrong. A browser asks its user for one."}
+_SHARED = _OF_ALL | _OF_CHANGES | _OF_BROWSERS
+"""Errors that many routes have, by status."""
+
+_ERROR_HEADERS: dict[int, Named] = {
+    401: {"WWW-Authenticate": about(str, "Asks for Basic credentials.")},
+    416: {"Content-Range": about(str, "`bytes */SIZE`")},
+    503: {"Retry-After": about(int, "Seconds to wait before the next try.")},
+}
+_PATH = {"bucket": BucketName, "key": FileName}
+_VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
+_UNDESCRIBED = RouteDescription("Node", {200: Returned()}, {}, {}, {}, None, (), {}, False)
+
+
+def build_document(apps: Iterable[Klein], *, is_open: bool = False) -> dict[str, Any]:
+    """Return the OpenAPI document with all routes of these apps. `is_open`: nobody needs a key."""
+    builder, paths = _Builder(is_open), dict[str, dict[str, Any]]()
+    for app in apps:
+        for rule in _in_order(app):
+            operations = builder.operations(rule, app.endpoints[rule.endpoint])
+            paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {}).update(operations)
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "dynamo",
+            "version": __version__,
+            "description": for_clients(INTRODUCTION),
+            "license": {"name": "MIT", "identifier": "MIT"},
+        },
+        "servers": [{"url": "/"}],
+        "tags": [{"name": name, "description": text} for name, text in TAGS.items()],
+        "paths": paths,
+        "components": {
+            "schemas": builder.schemas.finish(),
+            "responses": dict(sorted(builder.shared.items())),
+            "securitySchemes": SCHEMES,
+        },
+    }
+
+
+def _in_order(app: Klein) -> list[Rule]:
+    """Return the rules of an app in the order of its source. Werkzeug has its own."""
+    endpoints = list(app.endpoints)
+    return sorted(app.url_map.iter_rules(), key=lambda rule: endpoints.index(rule.endpoint))
+
+
+class _Builder:
+    """The operations of one document, and the components that they share."""
+
+    def __init__(self, is_open: bool) -> None:
+        self._is_open = is_open
+        self.schemas = Schemas()
+        self.shared: dict[str, dict[str, Any]] = {}
+
+    def operations(self, rule: Rule, handler: Callable[..., Any]) -> Iterator[tuple[str, Any]]:
+        """Yield each method of a rule with its operation. Only the first has the plain name."""
+        route = description_of(handler) or _UNDESCRIBED
+        summary, _, more = for_clients(handler.__doc__).partition("\n\n")
+        methods = sorted(set(rule.methods or ()) - (set() if route.has_head else {"HEAD"}))
+        for method in methods:
+            name = rule.endpoint if method == methods[0] else f"{rule.endpoint}_by_{method.lower()}"
+            operation = {
+                "operationId": name,
+                "tags": [route.tag],
+                "summary": "As GET, but only the headers." if method == "HEAD" else summary,
+                "description": "" if method == "HEAD" else more,
+                "parameters": list(self._parameters(rule, route)),
+                "requestBody": route.body and self._request_body(route.body),
+                "responses": self._responses(rule.rule, method, route),
+            }
+            security = security_of(need_of(method.encode(), rule.rule), self._is_open)
+            yield method.lower(), {**_without_empty(operation), "security": security}
+
+    def _parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
+        known = {**_PATH, **route.path}
+        variables = {name: known.get(name, str) for name in _VARIABLE.findall(rule.rule)}
+        places = {"path": variables, "query": route.query, "header": route.headers}
+        for place, named in places.items():
+            for name, kind in named.items():
+                yield {"name": name, "in": place, "required": place == "path", **self._value(kind)}
+
+    def _value(self, kind: Any) -> dict[str, Any]:
+        """Return the schema and the description of a parameter or a header."""
+        texts = [meta.description for meta in getattr(kind, "__metadata__", ())]
+        described = _without_empty({"description": next(filter(None, reversed(texts)), "")})
+        return {**described, "schema": self.schemas.of(kind)}
+
+    def _request_body(self, body: Body) -> dict[str, Any]:
+        if isinstance(body, Mapping):
+            # A file may be empty.
+            return {"required": UNTYPED not in body, "content": self._content(body)}
+        # An empty body has all defaults.
+        is_required = any(field.required for field in structs.fields(body))
+        content = {JSON.decode(): {"schema": self.schemas.of_request(body)}}
+        return {"required": is_required, "content": content}
+
+    def _content(self, body: Body) -> dict[str, Any]:
+        by_media = body if isinstance(body, Mapping) else {JSON.decode(): body}
+        return {media: {"schema": self.schemas.of(kind)} for media, kind in by_media.items()}
+
+    def _responses(self, path: str, method: str, route: RouteDescription) -> dict[str, Any]:
+        is_problem = path == "/v1" or path.startswith("/v1/")
+        body = {PROBLEM.decode(): ProblemDocument} if is_problem else FailureJson
+        common = _OF_ALL | (_OF_BROWSERS if path.startswith(FOR_BROWSERS) else {})
+        common |= {} if method in ("GET", "HEAD") else _OF_CHANGES
+        errors = (NoSuchBucket, *route.errors) if "<bucket>" in path else route.errors
+        own = {
+            status: Returned(body, text, _ERROR_HEADERS.get(status, {}))
+            for status, text in _explain(errors, common).items()
+        }
+        if method == "HEAD":
+            own = {status: Returned(None, text) for status, text in common.items()} | own
+        for status, headers in route.error_headers.items():
+            own[status] = attrs.evolve(own[status], headers=headers)
+        found = {
+            status: self._response(status, response, has_body=method != "HEAD")
+            for status, response in {**own, **route.answers}.items()
+        }
+        for status in common.keys() - found.keys():
+            found[status] = self._shared_error(status, body, "Problem" if is_problem else "Failure")
+        return {str(status): found[status] for status in sorted(found)}
+
+    def _shared_error(self, status: int, body: Body, kind: str) -> dict[str, str]:
+        name = f"{kind}{status}"
+        if name not in self.shared:
+            error = Returned(body, _SHARED[status], _ERROR_HEADERS.get(status, {}))
+            self.shared[name] = self._response(status, error)
+        return {"$ref": f"#/components/responses/{name}"}
+
+    def _response(self, status: int, response: Returned, has_body: bool = True) -> dict[str, Any]:
+        body = response.body
+        text = response.text or (for_clients(body.__doc__) if isinstance(body, type) else "")
+        return _without_empty(
+            {
+                "description": text or HTTPStatus(status).phrase,
+                "headers": {name: self._value(kind) for name, kind in response.headers.items()},
+                "content": has_body and body and self._content(body),
+            }
+        )
+
+
+def _explain(
+    errors: Iterable[type[DynamoError] | DynamoError], common: Mapping[int, str]
+) -> dict[int, str]:
+    """Return a text with the codes of these errors for each of their statuses."""
+    codes: dict[int, list[str]] = {}
+    for error in errors:
+        if isinstance(error, type):
+            status = next(STATUSES[kind] for kind in error.__mro__ if kind in STATUSES)
+            codes.setdefault(status, []).append(_name_and_meaning(error))
+        else:
+            codes.setdefault(status_of(error) or 500, []).append(f"`{error.code}`: {error}")
+    return {
+        status: "\n\n".join(filter(None, [common.get(status), *codes[status]])) for status in codes
+    }
+
+
+def _name_and_meaning(error: type[DynamoError]) -> str:
+    """Return the code, and the docstring's first sentence. Further ones are about attributes."""
+    meaning = re.split(r"\.(?:\s|$)", for_clients(error.__doc__))[0]
+    return f"`{error.code}`: {meaning}." if meaning else f"`{error.code}`"
+
+
+def _without_empty(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}

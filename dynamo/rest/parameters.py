@@ -1,0 +1,245 @@
+"""Query parameters, and the request headers that identify a retry.
+
+No parameter is ignored. If one is unknown, repeated or invalid, the client gets the error
+`bad_parameter`. Otherwise a client that misspells `?w=3` would believe in a quorum that does not
+hold.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+from collections.abc import Collection, Container, Mapping
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from dynamo.errors import BadRequest, NotOffered
+from dynamo.features.conditions.rules.conditions import Condition, with_guard
+from dynamo.http.openapi.operation import Named, Returned, about
+from dynamo.http.query import (
+    Parameters,
+    count_parameters,
+    parse_query,
+)
+from dynamo.http.request import Request
+from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
+from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
+from dynamo.kernel.model.record import RETRY_KEY_BYTES
+from dynamo.rest.conditional_requests import is_tag_list, write_condition
+from dynamo.rest.reading.conditions import unquote_star
+
+REPLICAS_MAX = 1024
+TIMEOUT_SECONDS_MAX = 3600.0
+PARAMETERS_MAX = 32
+CONTENT_TYPE_CHARS_MAX = 255
+RETRY_KEY_CHARS_MAX = 255
+
+BucketName = Annotated[
+    str,
+    Meta(
+        description="The name of a bucket: at most 255 bytes, without slashes.",
+        max_length=BUCKET_BYTES_MAX,
+        min_length=1,
+        pattern=r"^[^/\x00-\x1f\x7f-\x9f]+$",
+    ),
+]
+FileName = Annotated[
+    str,
+    Meta(
+        description="The name of a file: at most 1024 bytes. It may have slashes. In a path, most "
+        "clients take the names `.` and `..` for folders, so use the forms for these.",
+        max_length=KEY_BYTES_MAX,
+        min_length=1,
+        pattern=r"^[^\x00]+$",
+    ),
+]
+Copies = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
+Moment = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
+"""A time in an answer, as `timestamp` writes it."""
+
+NO_PARAMETERS: Named = {}
+READ_OPTIONS: Named = {
+    "n": about(Copies, "The copies of the file. Each option defaults to that of the bucket."),
+    "r": about(Copies | Literal["quorum"], "The copies that must answer. `quorum` is a majority."),
+    "quorum": about(
+        Literal["sloppy", "strict"], "`strict` counts only owners, and no nodes in their place."
+    ),
+    "timeout": about(float, "Seconds to wait for the copies.", gt=0, le=TIMEOUT_SECONDS_MAX),
+}
+WRITE_OPTIONS: Named = {
+    **READ_OPTIONS,
+    "w": about(Copies | Literal["quorum"], "The copies that must be on disk before the answer."),
+}
+PREFIX: Named = {"prefix": about(str, "Only names that begin with this.")}
+PAGE_LIMIT: Named = {
+    "limit": about(
+        int, "The most entries in the page. Above 1000 it counts as 1000.", ge=1, lt=10**9
+    )
+}
+
+RETRY: Named = {
+    "Idempotency-Key": about(
+        str,
+        "Any text that is the same in all tries of one request. A retry then has no second effect.",
+        min_length=1,
+        max_length=RETRY_KEY_CHARS_MAX,
+    )
+}
+UNLESS_KNOWN: Named = {"If-None-Match": about(str, "Answer with 304 if the ETag is one of these.")}
+VERSION_TAG: Named = {"ETag": about(str, "A text in quotes that changes with the content.")}
+UNCHANGED = Returned(None, "The client has this content already.", VERSION_TAG)
+
+_DEFAULTS = RequestOptions()
+_NUMBER = re.compile(r"[0-9]{1,9}", re.ASCII)
+SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?([eE]-[0-9]{1,3})?")
+"""Seconds as programs print them, also `0.30000000000000004` and `1e-05`."""
+_CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"if")
+
+
+def read_pairs(encoded: bytes, code: str) -> Parameters:
+    """Return the parameters of a query or of a URL-encoded form.
+
+    Raise `BadRequest` with this code if there are more than `PARAMETERS_MAX`.
+    """
+    if count_parameters(encoded) > PARAMETERS_MAX:
+        raise BadRequest(code, f"There are more than {PARAMETERS_MAX} fields.")
+    return parse_query(encoded)
+
+
+def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
+    """Return the query parameters by name. Refuse those that are not in `allowed`."""
+    query = request.head.query
+    if not query:
+        return {}
+    given: dict[str, str] = {}
+    is_link = b"X-Amz-Signature=" in query
+    for raw_name, raw_value in read_pairs(query, "bad_parameter"):
+        try:
+            name, value = raw_name.decode(), raw_value.decode()
+        except UnicodeDecodeError:
+            raise _bad("The query is not valid UTF-8.") from None
+        if is_link and name.startswith("X-Amz-"):
+            continue  # The signature of a presigned link, which is checked before.
+        if name not in allowed:
+            known = ", ".join(sorted(allowed)) or "none"
+            raise _bad(f"There is no parameter {name!r} here. The parameters are: {known}.")
+        if name in given:
+            raise _bad(f"The parameter {name!r} is given twice.")
+        if "\0" in value:
+            # With it, a prefix would list what the store keeps beside the files.
+            raise _bad(f"The parameter {name!r} has a NUL character, which no name has.")
+        given[name] = value
+    return given
+
+
+def read_options(given: Mapping[str, str]) -> RequestOptions:
+    """Return the options for the quorum that the query parameters `given` ask for."""
+    if not given:
+        return _DEFAULTS
+    return RequestOptions(
+        n=None if "n" not in given else read_count("n", given["n"], REPLICAS_MAX),
+        r=_quorum_size(given, "r"),
+        w=_quorum_size(given, "w"),
+        quorum=_quorum_kind(given),
+        timeout=_timeout(given),
+    )
+
+
+def read_count(name: str, text: str, most: int) -> int:
+    """Return `text` as a whole number from 1 to `most`. `name` is that of the parameter."""
+    if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= most:
+        raise _bad(f"{name} must be a whole number from 1 to {most}.")
+    return int(text)
+
+
+def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
+    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None.
+
+    It includes the guard that the client's right may depend on.
+    """
+    fields = request.head.fields
+    if b"if-match" not in fields and b"if-none-match" not in fields:
+        return request.access.guard_of(bucket, key)
+    given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
+    tags = [each for each in given if each is not None and each != "*"]
+    if not all(map(is_tag_list, tags)):
+        raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
+    if b"x-dynamo-context" in fields:
+        raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
+    if tags:
+        request.access.require("read", bucket, key)  # The answer tells something of the content.
+    return with_guard(write_condition(given[0], given[1]), request.access.guard_of(bucket, key))
+
+
+def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: Container[bytes]) -> None:
+    """Refuse a write with a condition that is not `heeded`, or for a part of a file.
+
+    A client that relied on an ignored condition would lose data.
+    """
+    for name in _CONDITIONS:
+        if name in fields and name not in heeded:
+            raise NotOffered(
+                "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "
+                "If-Match and If-None-Match."
+            )
+    if b"content-range" in fields:
+        raise BadRequest("bad_header", "A part of a file cannot be written (Content-Range).")
+
+
+def read_attempt(request: Request) -> Attempt | None:
+    """Return the id that all attempts of this request share, or None if the client sends none.
+
+    The client chooses any text for one request, and sends it as `Idempotency-Key` with each retry
+    (draft-ietf-httpapi-idempotency-key-header). The AWS SDKs send `amz-sdk-invocation-id` instead,
+    and number the attempts in `amz-sdk-request`.
+    """
+    fields = request.head.fields
+    first = is_retry = False
+    key = fields.get(b"idempotency-key")
+    if key is None:
+        key = fields.get(b"amz-sdk-invocation-id")
+        told = fields.get(b"amz-sdk-request", b"")
+        first = b"attempt=1;" in told + b";"
+        is_retry = not first and b"attempt=" in told
+    if key is None:
+        return None
+    if not 0 < len(key) <= RETRY_KEY_CHARS_MAX:
+        raise BadRequest(
+            "bad_header", f"An Idempotency-Key must have 1 to {RETRY_KEY_CHARS_MAX} characters."
+        )
+    asked = b"%b %b" % (request.head.method, key)
+    return Attempt(hashlib.blake2b(asked, digest_size=RETRY_KEY_BYTES).digest(), first, is_retry)
+
+
+def _quorum_size(given: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:
+    text = given.get(name)
+    if text is None:
+        return None
+    return "quorum" if text == "quorum" else read_count(name, text, REPLICAS_MAX)
+
+
+def _quorum_kind(given: Mapping[str, str]) -> Literal["sloppy", "strict"] | None:
+    text = given.get("quorum")
+    if text is None:
+        return None
+    if text == "sloppy":
+        return "sloppy"
+    if text == "strict":
+        return "strict"
+    raise _bad("quorum must be sloppy or strict.")
+
+
+def _timeout(given: Mapping[str, str]) -> float | None:
+    text = given.get("timeout")
+    if text is None:
+        return None
+    seconds = float(text) if SECONDS.fullmatch(text) else math.nan
+    if not 0 < seconds <= TIMEOUT_SECONDS_MAX:
+        raise _bad(f"timeout must be a number of seconds above 0, at most {TIMEOUT_SECONDS_MAX}.")
+    return seconds
+
+
+def _bad(detail: str) -> BadRequest:
+    return BadRequest("bad_parameter", detail)

@@ -1,0 +1,280 @@
+"""The headers of a write. Each header that concerns the file is stored, checked or refused.
+
+    stored, and returned by a GET    Content-Type, Content-Encoding, Content-Language,
+                                     Content-Disposition, Cache-Control, Expires, X-Dynamo-Meta-*
+    checked against the body         Content-MD5, X-Dynamo-SHA256, Content-Digest, Repr-Digest,
+                                     Digest, X-Amz-Content-SHA256, X-Amz-Checksum-SHA256
+    checked against the file         If-Match, If-None-Match
+    refused                          other conditions, parts of a file, any other Content-* and
+                                     X-Dynamo-*, and what other stores offer: copying, access
+                                     lists, expiry, …
+
+All other headers are ignored, because they concern the connection, the client or the response.
+So are the headers that only describe the answer to a GET.
+The headers of a part of a form follow the same rules.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+
+from dynamo.errors import BadRequest, NotOffered, TooLarge
+from dynamo.features.access.rules.signature_v4 import UNSIGNED
+from dynamo.http.openapi.operation import Named, about
+from dynamo.http.request import Request
+from dynamo.http.request_body import read_all
+from dynamo.kernel.coordinator.requests import ByteSource, Upload
+from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX, refuse_conditional_write
+from dynamo.rest.reading.digests import CheckedBody, Claim, decode_digest
+from dynamo.rest.reading.metadata import STORED, read_meta
+
+Fields = Mapping[bytes, bytes]
+"""Header values by lower-case name."""
+
+META_BYTES_MAX = 8192
+META_PREFIX = b"x-dynamo-meta-"
+
+_CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
+"""Content-* headers that are allowed and need not be stored. Content-Location concerns only the
+request (RFC 9110 §8.7), and Content-ID only the part of a form."""
+_OBSOLETE = frozenset((b"content-version", b"content-script-type", b"content-style-type"))
+"""Headers that HTTP has dropped. They say nothing about the bytes of a file."""
+_ANSWERED = frozenset(
+    (
+        b"content-security-policy",
+        b"x-dynamo-coordinator",
+        b"x-dynamo-replicas",
+        b"x-dynamo-siblings",
+        b"x-dynamo-version",
+    )
+)
+"""Headers that describe the answer to a GET. Programs that copy files send back what they got."""
+_PLAIN_TRANSFER = (b"binary", b"8bit", b"7bit")
+
+_CHECKED = frozenset(
+    (
+        b"content-md5",
+        b"content-digest",
+        b"repr-digest",
+        b"digest",
+        b"x-dynamo-sha256",
+        b"x-amz-checksum-sha256",
+        b"x-amz-checksum-algorithm",
+        b"x-amz-checksum-type",
+    )
+)
+FILE = frozenset((*STORED, *_CHECKED, META_PREFIX))
+"""Headers that have an effect on a file that is part of a form."""
+CONTEXT = frozenset((b"x-dynamo-context", b"if-match", b"if-none-match"))
+"""Headers that have an effect on the DELETE of a file."""
+PUT = FILE | CONTEXT
+"""Headers that have an effect on the PUT of a file."""
+FORM = frozenset((META_PREFIX,))
+"""Headers that have an effect on a request whose form contains the file."""
+NOTHING: frozenset[bytes] = frozenset()
+
+CONTEXT_HEADERS: Named = {
+    "X-Dynamo-Context": about(
+        str, "The context of a read. The write replaces only the versions that the read has seen."
+    ),
+    "If-Match": about(str, "Only if the file has one of these ETags in quotes. `*`: if it exists."),
+    "If-None-Match": about(str, "Only if the file has none of these ETags. `*`: if it is missing."),
+}
+"""`CONTEXT`, for the description of a route."""
+FILE_HEADERS: Named = {
+    **{name.decode(): about(str, "Stored, and sent with the file.") for name in STORED.values()},
+    "Content-MD5": about(str, "The MD5 that the body must have, in base64."),
+    "X-Dynamo-SHA256": about(
+        str, "The SHA-256 that the body must have, in hex.", pattern="^[0-9a-fA-F]{64}$"
+    ),
+    "Content-Digest": about(str, "`sha-256=:BASE64:` or `md5=:BASE64:` of the body (RFC 9530)."),
+}
+"""The usual ones of `FILE`, for the description of a route."""
+
+_DEMAND = re.compile(
+    rb"content-|(repr-)?digest\Z|x-dynamo-|x-(http-)?method|x-copy-from|x-delete-(at|after)|x-object-meta-"
+    rb"|x-(amz|goog)-(meta|copy|acl|grant|tagging|storage|server-side|object-lock|website|if-"
+    rb"|checksum-|metadata|mfa|write-offset|trailer|hash)"
+    rb"|x-ms-(meta|copy|blob|lease|if-|tags|access|content|range|expiry)"
+)
+"""Matches headers that ask for something. If they have no effect here, the request is refused."""
+_DIGEST = re.compile(r"\s*([A-Za-z0-9-]+)=(:?)([A-Za-z0-9+/=]*)\2\s*")
+
+
+def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
+    """Refuse a write with a header that asks for something this node would not do.
+
+    `heeded` has the headers that do have an effect on this request. To ignore the others is not
+    safe. An ignored condition loses data, and an ignored Content-Encoding makes a file unreadable.
+    """
+    refuse_conditional_write(fields, heeded)
+    for name in _demands(tuple(fields)):
+        if name not in heeded:
+            _refuse(name, fields[name], heeded)
+    if b"trailer" in fields:
+        for name in fields[b"trailer"].lower().split(b","):
+            if name.strip() in STORED or _DEMAND.match(name.strip()):
+                raise NotOffered(
+                    f"{_title(name)} is not supported as a trailer. Send it before the body."
+                )
+    in_pieces = fields.get(b"x-amz-content-sha256", b"").startswith(b"STREAMING-")
+    if in_pieces or b"aws-chunked" in fields.get(b"content-encoding", b"").lower():
+        raise NotOffered("The encoding aws-chunked is not supported. Send the body as it is.")
+
+
+@lru_cache(maxsize=100)  # A client sends the same headers with all of its writes.
+def _demands(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Return those of the headers that ask for something."""
+    harmless = _CONTENT | _OBSOLETE | _ANSWERED
+    return tuple(name for name in names if _DEMAND.match(name) and name not in harmless)
+
+
+def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
+    """Raise the error for a header that has no effect here, unless it is harmless after all."""
+    if META_PREFIX in heeded and name.startswith(META_PREFIX):
+        return
+    if name == b"content-transfer-encoding" and value.lower() in _PLAIN_TRANSFER:
+        return
+    if name.startswith(b"x-dynamo-"):
+        known = [_title(known) for known in sorted(heeded) if known.startswith(b"x-dynamo-")]
+        listed = ", ".join(known).replace("Meta-", "Meta-NAME") or "none"
+        raise BadRequest(
+            "bad_header", f"{_title(name)} is not supported here. Supported are: {listed}."
+        )
+    if name == b"content-encoding":
+        raise BadRequest("bad_encoding", "Send the body of this request without Content-Encoding.")
+    advice = ". Send X-Dynamo-Meta-NAME instead" if b"meta-" in name else ""
+    raise NotOffered(f"{_title(name)} is not supported here{advice}.")
+
+
+def read_upload(request: Request) -> Upload:
+    """Return the body to store, with the type, metadata and digests from the request's headers."""
+    fields = request.head.fields
+    content_type = read_text(fields.get(b"content-type", b""))
+    if len(content_type) > CONTENT_TYPE_CHARS_MAX:
+        raise BadRequest("bad_header", "The Content-Type is too long.")
+    body = check_digests(request.body, fields)
+    return Upload(body=body, content_type=content_type, meta=read_stored(fields))
+
+
+def read_stored(fields: Fields) -> dict[str, str]:
+    """Return the headers to store with a file, in the form of `Version.meta`."""
+    meta, size = read_meta(fields, META_PREFIX, read_text)
+    for name in STORED.keys() & fields.keys():
+        size += len(name) + len(fields[name])
+    if size > META_BYTES_MAX:
+        raise TooLarge("metadata", META_BYTES_MAX)
+    if "" in meta:
+        raise BadRequest("bad_header", "An X-Dynamo-Meta- header has no name after the prefix.")
+    return meta
+
+
+async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
+    """Read the whole body of a request that stores no file.
+
+    Raise `TooLarge` if it has more than `limit` bytes, and `BadRequest` if it is not the body that
+    the client has signed.
+    """
+    return await read_all(check_signed(request.body, request.head.fields), limit, what)
+
+
+def check_signed(body: ByteSource, fields: Fields) -> ByteSource:
+    """Return a body that fails at its end unless it has the SHA-256 that the client has signed."""
+    name = b"x-amz-content-sha256"
+    text = fields.get(name, UNSIGNED)
+    if text == UNSIGNED:
+        return body
+    return CheckedBody(body, [Claim("sha256", _decode(text, True, "sha256", name), _not_signed)])
+
+
+def check_digests(body: ByteSource, fields: Fields) -> ByteSource:
+    """Return a body that fails at its end unless it has the digests that these headers name.
+
+    Raise `BadRequest` if two headers contradict.
+    """
+    if _DIGEST_HEADERS.isdisjoint(fields):
+        return body
+    sent: dict[str, bytes] = {}
+    for name, algorithm, from_hex in _PLAIN_DIGESTS:
+        text = fields.get(name)
+        if text is not None and text != UNSIGNED:
+            _claim(sent, algorithm, _decode(text, from_hex, algorithm, name), name)
+    for name in _DIGEST_LISTS:
+        if name in fields:
+            _read_digest_list(sent, name, fields[name].decode("latin-1"))
+    return CheckedBody(body, [Claim(name, sent[name], _mismatch) for name in sorted(sent)])
+
+
+def _not_signed(claim: Claim, found: bytes) -> BadRequest:
+    return BadRequest(
+        "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
+    )
+
+
+def _mismatch(claim: Claim, found: bytes) -> BadRequest:
+    return BadRequest(
+        "digest_mismatch",
+        f"The body's {claim.algorithm.upper()} is {found.hex()}, "
+        f"but the request says {claim.digest.hex()}. Nothing was stored.",
+    )
+
+
+_SIZES = {"md5": 16, "sha256": 32}
+_LISTED = {"md5": "md5", "sha-256": "sha256"}
+"""The algorithms by their names in a list of digests."""
+_PLAIN_DIGESTS = (
+    (b"content-md5", "md5", False),
+    (b"x-dynamo-sha256", "sha256", True),
+    (b"x-amz-content-sha256", "sha256", True),
+    (b"x-amz-checksum-sha256", "sha256", False),
+)
+_DIGEST_LISTS = (b"content-digest", b"repr-digest", b"digest")
+_DIGEST_HEADERS = frozenset((*(name for name, _, _ in _PLAIN_DIGESTS), *_DIGEST_LISTS))
+
+
+def _read_digest_list(claims: dict[str, bytes], name: bytes, text: str) -> None:
+    """Read a list of digests into `claims`.
+
+    The form is `sha-256=:BASE64:, md5=:BASE64:` (RFC 9530), or the same without colons (RFC 3230).
+    """
+    found = False
+    for item in text.split(","):
+        match = _DIGEST.fullmatch(item)
+        if match is not None and (algorithm := _LISTED.get(match[1].lower())):
+            found = True
+            data = _decode(match[3].encode(), False, algorithm, name)
+            _claim(claims, algorithm, data, name)
+    if not found:
+        raise BadRequest("bad_digest", f"{_title(name)} has no sha-256 or md5 digest.")
+
+
+def _claim(claims: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
+    """Add the digest from the header `name` to `claims`. Raise `BadRequest` if it contradicts."""
+    if claims.setdefault(algorithm, digest) != digest:
+        raise BadRequest("digest_mismatch", f"{_title(name)} contradicts another digest.")
+
+
+def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
+    size = _SIZES[algorithm]
+    digest = decode_digest(text, size, is_hex=from_hex)
+    if digest is None:
+        raise BadRequest(
+            "bad_digest", f"{_title(name)} must be a digest of {size} bytes, encoded as text."
+        )
+    return digest
+
+
+def read_text(value: bytes) -> str:
+    """Decode the value of a header that is to be stored. Raise `BadRequest` if it is not UTF-8."""
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        raise BadRequest("bad_header", "A header to be stored is not valid UTF-8.") from None
+
+
+def _title(name: bytes) -> str:
+    """Return a header's name as people write it, such as Content-MD5."""
+    words = name.strip().decode("latin-1").title()
+    return words.replace("Md5", "MD5").replace("Sha256", "SHA256")

@@ -1,0 +1,129 @@
+"""Threads that run blocking calls and return their results in the reactor's thread.
+
+- A single thread runs its calls strictly one after another. The writer of the store depends on it.
+- If a call raises or its Deferred is cancelled, the others run all the same.
+- The threads start when calls need them, so the process may still fork after creating the object.
+- They are not daemon threads, so the end of the interpreter does not cut off a call.
+
+It works like `twisted._threads.Team`, but results that come together share one wake-up of the
+reactor.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from queue import SimpleQueue
+from typing import Any, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.python.failure import Failure
+
+from dynamo.errors import NotReady
+from dynamo.runtime.stalls import timed
+
+T = TypeVar("T")
+
+
+class Run(Protocol):
+    """Runs a blocking call somewhere, and returns a Deferred with its result."""
+
+    def __call__(self, call: Callable[[], T], /) -> Deferred[T]: ...
+
+
+class CallsFromThread(Protocol):
+    """The part of a reactor that is needed here."""
+
+    def callFromThread(self, call: Callable[..., Any], /, *args: Any) -> None: ...
+
+
+def run_here(call: Callable[[], T], /) -> Deferred[T]:
+    """Run the call at once in the calling thread. This is the `Run` for tests and the simulator."""
+    try:
+        return succeed(call())
+    except Exception:
+        return fail(Failure())
+
+
+class WorkerThreads:
+    """Up to `count` threads with one queue of calls. The method `run` is a `Run`."""
+
+    def __init__(self, reactor: CallsFromThread, name: str = "writer", count: int = 1) -> None:
+        self._reactor = reactor
+        self._name = name
+        self._count = count
+        self._threads: list[threading.Thread] = []
+        self._open = 0
+        """The number of calls whose results were not delivered yet."""
+        self._calls: SimpleQueue[tuple[Deferred[Any], Callable[[], Any]] | None] = SimpleQueue()
+        self._ended: deque[tuple[Deferred[Any], Any]] = deque()
+        self._waking = False
+        self._stopped: Deferred[None] | None = None
+
+    def run(self, call: Callable[[], T], /) -> Deferred[T]:
+        """Queue a call. After `stop` the Deferred fails with `NotReady`."""
+        if self._stopped is not None:
+            return fail(NotReady(f"The {self._name} thread has stopped."))
+        if len(self._threads) <= self._open and len(self._threads) < self._count:
+            thread = threading.Thread(target=self._work, name=self._name, daemon=False)
+            self._threads.append(thread)
+            thread.start()
+        self._open += 1
+        answer: Deferred[T] = Deferred()
+        self._calls.put((answer, call))
+        return answer
+
+    def stop(self) -> Deferred[None]:
+        """Accept no more calls. The Deferred fires when the queue is empty and the threads have
+        ended."""
+        if self._stopped is None:
+            self._stopped = Deferred()
+            for _ in self._threads:
+                self._calls.put(None)
+            if not self._threads:
+                self._stopped.callback(None)
+        waiter: Deferred[None] = Deferred()
+        self._stopped.addCallback(_pass_on, waiter)
+        return waiter
+
+    def _work(self) -> None:
+        """Run the queued calls. This is the body of each thread."""
+        while (item := self._calls.get()) is not None:
+            answer, call = item
+            result: Any
+            try:
+                result = call()
+            except BaseException:
+                result = Failure()
+            self._ended.append((answer, result))
+            # Otherwise these names would keep the call's data in memory until the next call.
+            del item, answer, call, result
+            # `_deliver` clears the flag before it reads `_ended`, so it cannot miss this result.
+            if not self._waking:
+                self._waking = True
+                self._reactor.callFromThread(self._deliver)
+        self._reactor.callFromThread(self._end, threading.current_thread())
+
+    @timed
+    def _deliver(self) -> None:
+        self._waking = False
+        while self._ended:
+            answer, result = self._ended.popleft()
+            self._open -= 1
+            if isinstance(result, Failure):
+                answer.errback(result)
+            else:
+                answer.callback(result)
+
+    def _end(self, thread: threading.Thread) -> None:
+        self._deliver()
+        assert self._stopped is not None
+        thread.join()
+        self._threads.remove(thread)
+        if not self._threads:
+            self._stopped.callback(None)
+
+
+def _pass_on(result: None, waiter: Deferred[None]) -> None:
+    waiter.callback(None)

@@ -1,0 +1,130 @@
+"""Moments as people write them, and as the commands, the console and the APIs print them."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime, timedelta
+
+from dynamo.text.quantities import CHARS_MAX, DAY_S, NoQuantity, read_duration
+
+YEARS_MAX = 1000
+_YEAR_10000_MS = 253_402_300_800_000
+
+_REFUSAL = "is no time; write it like 14:30, 'yesterday 18:00', '2026-12-24 18:00' or '2h ago'"
+_MONTHS = "january february march april may june july august september october november december"
+
+_EPOCH = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)|([0-9]{13})")
+_WEEKDAY = re.compile(r"^(mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ")
+_ZONE = re.compile(r" ?(?:z|utc|gmt|(?:utc|gmt)? ?([+-][0-9]{2}):?([0-9]{2})?(?: utc)?)$")
+_CLOCK = re.compile(
+    r"(?:^|,? (?:at )?|t)([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]+))?)?(?: ?([ap])m)?$"
+)
+_BASIC = re.compile(r"([0-9]{8})t([0-9]{2})([0-9]{2})([0-9]{2})")
+_NAMED_DAY = re.compile(
+    r"(?:([0-9]{1,2})\.? ([a-z]{3,9})|([a-z]{3,9}) ([0-9]{1,2}))(?:,? ([0-9]{4}))?"
+)
+
+
+def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
+    """Return the first and the last millisecond since the epoch that a text stands for.
+
+    Times are printed without their fractions. So one with whole seconds stands for all of that
+    second. A minute or a day stands for its beginning.
+
+    `now` is in seconds since the epoch. A time without a zone is refused, unless it `is_local`.
+    """
+    if len(text) > CHARS_MAX:
+        raise NoQuantity(_REFUSAL)
+    written = " ".join(text.split()).strip("\"'")
+    text = written.lower()
+    if epoch := _EPOCH.fullmatch(text):
+        ms = int(epoch[2] or round(float(epoch[1]) * 1000))
+        return ms, ms + (0 if epoch[2] or "." in text else 999)
+    if text == "now" or (re.fullmatch(r"[0-9.,]+ ?[a-z][a-z0-9 .]*", text) and not _has_day(text)):
+        seconds = 0.0 if text == "now" else _read_age(re.sub("(?i) ago$", "", written))
+        ms = int(max(now - seconds, 0) * 1000)
+        return ms, ms
+    try:
+        return _read_calendar(_BASIC.sub(r"\1t\2:\3:\4", text), now, is_local)
+    except (OverflowError, OSError):
+        raise NoQuantity(_REFUSAL) from None
+
+
+def read_deadline(text: str, now: float, *, is_local: bool) -> int:
+    """Return the millisecond since the epoch at which something ends.
+
+    A length of time, such as "90d" or "in 2 days", counts from `now` on. The rest is as above.
+    """
+    try:
+        seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)", "", text))
+    except ValueError as error:
+        try:
+            ms = read_moment(text, now, is_local=is_local)[0]
+        except NoQuantity:
+            if not isinstance(error, NoQuantity):
+                raise error from None
+            raise NoQuantity("is no time; write it like 90d or 2027-01-31T12:00:00Z") from None
+        if not 0 <= ms < _YEAR_10000_MS:
+            raise ValueError("is not in the years 1970 to 9999; give another time") from None
+        return ms
+    if seconds > YEARS_MAX * 366 * DAY_S:
+        raise ValueError("is more than a thousand years; give a shorter time")
+    return int((now + seconds) * 1000)
+
+
+def _has_day(text: str) -> bool:
+    named = _NAMED_DAY.fullmatch(text)
+    return bool(_BASIC.match(text) or (named and _find_month(named[2] or "")))
+
+
+def _read_age(text: str) -> float:
+    try:
+        return read_duration(text)
+    except NoQuantity:
+        raise NoQuantity(_REFUSAL) from None
+
+
+def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
+    text = _WEEKDAY.sub("", text)
+    zone = _ZONE.search(text) if ":" in text else None
+    text = text[: zone.start()] if zone else text
+    clock = _CLOCK.search(text)
+    today = (datetime.fromtimestamp(now) if is_local else datetime.fromtimestamp(now, UTC)).date()
+    hour, minute, second, fraction, half = clock.groups("") if clock else ("0", "0", "", "", "")
+    if half and not 1 <= int(hour) <= 12:
+        raise NoQuantity(_REFUSAL)
+    hours = int(hour) % 12 + 12 * (half == "p") if half else int(hour)
+    offset = (f"{zone[1]}:{zone[2] or '00'}" if zone[1] else "Z") if zone else ""
+    try:
+        day = _read_day(text[: clock.start()] or "today" if clock else text, today)
+        moment = datetime.fromisoformat(f"{day}T{hours:02}:{minute:0>2}:{second or '00'}{offset}")
+        seconds = [round(moment.replace(fold=fold).timestamp()) for fold in (0, 1)]
+    except ValueError:
+        raise NoQuantity(_REFUSAL) from None
+    if not zone and not is_local:
+        raise ValueError("has no time zone; write it like 2026-12-24T18:00:00Z")
+    if seconds[0] > seconds[1]:
+        raise ValueError("was left out when the clocks were put forward; name another time")
+    if seconds[0] < seconds[1]:
+        first, last = (datetime.fromtimestamp(each).astimezone().isoformat() for each in seconds)
+        raise ValueError(f"came twice when the clocks were put back; write {first} or {last}")
+    ms = seconds[0] * 1000 + int(fraction[:3].ljust(3, "0"))
+    return ms, ms + (999 if second and not fraction else 0)
+
+
+def _read_day(text: str, today: date) -> date:
+    """Return a day. One without a year is the last of that name."""
+    if text in ("today", "yesterday"):
+        return today - timedelta(days=text == "yesterday")
+    if named := _NAMED_DAY.fullmatch(text):
+        month, day = _find_month(named[2] or named[3]), int(named[1] or named[4])
+        return date(
+            int(named[5] or today.year - ((month, day) > (today.month, today.day))), month, day
+        )
+    return date.fromisoformat(text.upper())
+
+
+def _find_month(word: str) -> int:
+    """Return the number of the month whose name begins with three letters or more, or 0."""
+    names = enumerate(_MONTHS.split(), 1)
+    return next((number for number, name in names if word[2:] and name.startswith(word)), 0)

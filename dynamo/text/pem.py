@@ -1,0 +1,114 @@
+"""Files with certificates and private keys, and the usual mix-ups among them.
+
+These functions only look at the wrapping, so that commands need not load a library for TLS. What
+they return is tidy PEM, as every library takes it.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import re
+from typing import NamedTuple
+
+from dynamo.text.text import BadText, decode_text
+
+_BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----")
+_CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE")
+_KEYS = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "DSA PRIVATE KEY")
+_LOCKED = "ENCRYPTED PRIVATE KEY"
+_OTHERS = {
+    "OPENSSH": "has a key for SSH",
+    "REQUEST": "has a request for a certificate, which an authority still has to sign",
+    "PRIVATE KEY": "has a private key",
+    "PUBLIC KEY": "has a public key",
+    "PKCS7": "has a PKCS #7 bundle, which `openssl pkcs7 -print_certs -in FILE` unpacks",
+    "TRUSTED": "has a certificate with OpenSSL's additions, which `openssl x509 -in FILE` removes",
+    "CERTIFICATE": "has a certificate",
+}
+"""What a file has, by a word in the label of its first block."""
+
+_SEQUENCE = rb"\x30(?:\x82..|\x81.|[\0-\x7f])"
+_DER = (
+    (_SEQUENCE + rb"\x02\x01\x03", "PKCS12"),
+    (_SEQUENCE + rb"\x06", "PKCS7"),
+    (_SEQUENCE + rb"\x02\x01\0\x30", "PRIVATE KEY"),
+    (_SEQUENCE + rb"\x02\x01\0\x02", "RSA PRIVATE KEY"),
+    (_SEQUENCE + rb"\x02\x01\x01\x04", "EC PRIVATE KEY"),
+    (_SEQUENCE * 2 + rb"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05", _LOCKED),
+    (_SEQUENCE * 2 + rb"\x06", "PUBLIC KEY"),
+    (_SEQUENCE * 2 + rb"\x02\x01\0", "CERTIFICATE REQUEST"),
+    (_SEQUENCE * 2, "CERTIFICATE"),
+)
+"""The first bytes of each binary form, as Windows and Java export them, with its label in PEM."""
+
+
+class _Block(NamedTuple):
+    label: str
+    content: bytes
+
+    def __str__(self) -> str:
+        lines = re.findall(".{1,64}", base64.b64encode(self.content).decode())
+        return "\n".join((f"-----BEGIN {self.label}-----", *lines, f"-----END {self.label}-----\n"))
+
+
+def read_certificates(data: bytes) -> str:
+    """Return the certificates in a file, in their order."""
+    blocks = _read_blocks(data)
+    found = [_Block("CERTIFICATE", each.content) for each in blocks if each.label in _CERTIFICATES]
+    if not found:
+        raise _lacks("certificate", "CERTIFICATE", blocks)
+    return "".join(map(str, found))
+
+
+def read_private_key(data: bytes) -> str:
+    """Return the first private key in a file."""
+    blocks = _read_blocks(data)
+    for block in blocks:
+        if block.label in _KEYS:
+            return str(block)
+        if block.label == _LOCKED:
+            raise ValueError(
+                "is encrypted with a passphrase, for which a node cannot ask; give a copy without "
+                "one, which `openssl pkey -in FILE -out COPY` makes"
+            )
+    raise _lacks("private key", "PRIVATE KEY", blocks)
+
+
+def _lacks(thing: str, label: str, blocks: list[_Block]) -> ValueError:
+    first = blocks[0].label if blocks else ""
+    if first == "PKCS12":
+        return ValueError(
+            "is a PKCS #12 archive; give the PEM file that "
+            "`openssl pkcs12 -nodes -in FILE -out COPY` makes of it"
+        )
+    other = next((f"{what}, but" for word, what in _OTHERS.items() if word in first), "has")
+    return ValueError(f"{other} no {thing}; give a PEM file with the line -----BEGIN {label}-----")
+
+
+def _read_blocks(data: bytes) -> list[_Block]:
+    try:
+        text = decode_text(data)
+    except BadText:
+        # The text around the blocks may be in any encoding.
+        text = data.decode("latin-1")
+    if not text.strip():
+        raise ValueError("is empty; give a PEM file")
+    # Who passes a file through a variable or JSON gets its line breaks as \n.
+    _, *parts = _BEGIN.split(re.sub(r"\\[rn]", "\n", text))
+    if not parts:
+        labels = [label for start, label in _DER if re.match(start, data, re.DOTALL)]
+        return [_Block(label, data) for label in labels[:1]]
+    return [_read_block(*each) for each in zip(parts[::2], parts[1::2], strict=True)]
+
+
+def _read_block(label: str, rest: str) -> _Block:
+    body, end, _ = rest.partition(f"-----END {label}-----")
+    if not end:
+        raise ValueError(f"lacks the line -----END {label}-----; copy all of it again")
+    if "Proc-Type:" in body:
+        return _Block(_LOCKED, b"")
+    try:
+        return _Block(label, base64.b64decode("".join(body.split()).encode(), validate=True))
+    except (binascii.Error, UnicodeError):
+        raise ValueError(f"is damaged after -----BEGIN {label}-----; copy it again") from None

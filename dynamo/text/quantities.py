@@ -1,0 +1,190 @@
+"""Numbers, sizes, rates and lengths of time as people write them, and as this program prints them.
+
+Case and blanks do not matter, except where they decide the meaning. What has two meanings is
+refused with both of them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from fractions import Fraction
+
+from dynamo.text.text import MARK, has_variable, unquote
+
+CHARS_MAX = 100
+"""No quantity is longer. So no text can make a reader compute for long."""
+
+DAY_S = 86400
+
+_BYTES = {
+    **dict.fromkeys(("", "b", "byte", "bytes"), 1),
+    **{
+        letter + ending: (1024 if "i" in ending else 1000) ** power
+        for power, letter in enumerate("kmgtp", 1)
+        for ending in ("", "b", "byte", "bytes", "i", "ib")
+    },
+}
+_SECONDS = {
+    word: seconds
+    for words, seconds in (
+        ("ms msec millisecond milliseconds", Fraction(1, 1000)),
+        ("s sec secs second seconds", Fraction(1)),
+        ("m min mins minute minutes", Fraction(60)),
+        ("h hr hrs hour hours", Fraction(3600)),
+        ("d day days", Fraction(DAY_S)),
+        ("w week weeks", Fraction(7 * DAY_S)),
+        ("y year years", Fraction(365 * DAY_S)),
+    )
+    for word in words.split()
+}
+_TRUTHS = {
+    **dict.fromkeys(("true", "yes", "on", "1"), True),
+    **dict.fromkeys(("false", "no", "off", "0"), False),
+}
+
+_NUMBER = r"[.,]?[0-9](?:[0-9.,]|[ _'][0-9])*(?:e[+-]?[0-9]{1,2})?"
+_WITH_UNIT = re.compile(rf"(?P<number>[+-]?{_NUMBER}) ?(?P<unit>[a-z%]*)", re.IGNORECASE | re.ASCII)
+_PART_OF_TIME = re.compile(rf"({_NUMBER}) ?([a-z]+) ?", re.IGNORECASE | re.ASCII)
+_ISO_TIME = re.compile(r"P((?:[0-9.]+[YWD])*)(?:T((?:[0-9.]+[HMS])+))?")
+_GROUPS = re.compile(r"[+-]?[1-9][0-9]{0,2}([ ,.'])[0-9]{3}(\1[0-9]{3})*")
+_PLAIN = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]{1,2})?")
+_PER_SECOND = re.compile(r" ?(/ ?s(ec(ond)?)?|per second|(?<=b)ps)$", re.IGNORECASE)
+
+
+class NoQuantity(ValueError):
+    """A text that does not even look like a quantity. The caller may know better what is right."""
+
+
+def read_number(text: str) -> float:
+    """Return the number in a text such as "0.8", "0,8" or "1e3"."""
+    return float(_read_amount(text, {"": 1}, "is no number; write it like 3 or 0.8"))
+
+
+def read_share(text: str) -> float:
+    """Return the part of a whole in a text such as "0.8" or "80 %"."""
+    units = {"": Fraction(1), "%": Fraction(1, 100)}
+    return float(_read_amount(text, units, "is no share; write it like 0.8 or 80%"))
+
+
+def read_whole(text: str) -> int:
+    """Return the whole number in a text such as "3", "3.0" or "10,000"."""
+    refusal = "is no whole number; write it like 3"
+    amount = _read_amount(text, {"": 1}, refusal, is_whole=True)
+    if amount.denominator != 1:
+        raise NoQuantity(refusal)
+    return int(amount)
+
+
+def read_size(text: str) -> int:
+    """Return the bytes in a text such as "500MB", "1.5 tb" or "10GiB". A kB has 1000 bytes."""
+    refusal = "is no size; write it like 500MB or 1.5TiB"
+    return round(_read_amount(_unsigned(text), _BYTES, refusal, is_whole=True))
+
+
+def read_rate(text: str) -> int:
+    """Return the bytes per second in a text such as "10MB/s", "10MB" or "80 Mbit/s"."""
+    text = _unsigned(text)
+    size = _PER_SECOND.sub("", text)
+    if size.endswith("b") and "/" in text and size != size.lower():
+        raise ValueError(f"may mean bits or bytes; write {size}it/s or {size[:-1]}B/s")
+    bits = re.search(r"(?i:bits?)$" if "ps" not in text[-2:] else r"b$", size)
+    refusal = "is no rate; write it like 10MB/s or 80Mbit/s"
+    amount = _read_amount(size[: bits.start()] if bits else size, _BYTES, refusal, is_whole=True)
+    return round(amount / 8 if bits else amount)
+
+
+def read_duration(text: str, bare_unit_s: int | None = None) -> float:
+    """Return the seconds in a text such as "90d", "1h30m", "2 days", "0.5 s" or "PT5M".
+
+    A number without a unit counts in `bare_unit_s`. Give that only if the name of the field says
+    the unit. Somebody who keeps old versions for "30" does not mean seconds.
+    """
+    text, refusal = _unsigned(text), "is no length of time; write it like 30s, 12h, 90d or 1h30m"
+    if (bare := _WITH_UNIT.fullmatch(text)) and not bare["unit"]:
+        if bare_unit_s is None:
+            raise ValueError(f"has no unit; write {text}s, {text}m, {text}h or {text}d")
+        return float(_read_digits(text, refusal) * bare_unit_s)
+    if iso := _ISO_TIME.fullmatch(text):
+        text = "".join(iso.groups("")).lower()
+    seconds, end = Fraction(0), 0
+    while part := _PART_OF_TIME.match(text, end):
+        if part[2] == "M" or part[2].lower().startswith("mo"):
+            raise ValueError("may mean months, which differ in length; write 30d, or 30min")
+        if part[2].lower() not in _SECONDS:
+            raise ValueError(refusal)
+        seconds += _read_digits(part[1], refusal) * _SECONDS[part[2].lower()]
+        end = part.end()
+    if not 0 < end == len(text):
+        raise NoQuantity(refusal)
+    return float(seconds)
+
+
+def read_seconds(text: str) -> float:
+    """Return the seconds in a text with a length of time, or with a number of seconds."""
+    return read_duration(text, 1)
+
+
+def read_days(text: str) -> int:
+    """Return the days in a text with a length of time, or with a number of days."""
+    days, rest = divmod(read_duration(text, DAY_S), DAY_S)
+    if rest:
+        raise ValueError(f"is no whole number of days; write {days + 1:.0f}d")
+    return int(days)
+
+
+def read_truth(text: str) -> bool:
+    """Return the value of a text such as "true", "No" or "on"."""
+    word = _tidy(text).lower()
+    if word not in _TRUTHS:
+        raise NoQuantity("is neither true nor false; write one of these words")
+    return _TRUTHS[word]
+
+
+def _tidy(text: str) -> str:
+    """Return a text with plain blanks, and without the quotes that a file of variables may keep."""
+    if len(text) > CHARS_MAX:
+        raise NoQuantity("is too long; write a number")
+    text = unquote(" ".join(text.replace(MARK, "").split()))
+    if has_variable(text):
+        raise ValueError("is a variable that nothing has replaced; write its value")
+    return text
+
+
+def _unsigned(text: str) -> str:
+    text = _tidy(text)
+    if re.match(r"[-−] ?[0-9.]", text):
+        raise ValueError("is negative; leave out the minus")
+    return text
+
+
+def _read_amount(
+    text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_whole: bool = False
+) -> Fraction:
+    """Return a number times its unit. With `is_whole`, a unit of 1 has no parts."""
+    match = _WITH_UNIT.fullmatch(_tidy(text))
+    if match is None:
+        raise NoQuantity(refusal)
+    unit = units.get(match["unit"].lower())
+    if unit is None:
+        raise ValueError(refusal)
+    return _read_digits(match["number"], refusal, is_whole=is_whole and unit == 1) * unit
+
+
+def _read_digits(text: str, refusal: str, *, is_whole: bool = False) -> Fraction:
+    """Return a number that may have a decimal comma, or separators between its thousands."""
+    text = text.lower().replace("_", "")
+    if groups := _GROUPS.fullmatch(text):
+        is_grouped = groups[2] or groups[1] in " '" or (groups[1] == "," and is_whole)
+        if is_grouped:
+            return Fraction(text.replace(groups[1], ""))
+        if groups[1] == "," or is_whole:
+            raise _two_meanings(text, text.replace(",", ".").rstrip("0").removesuffix("."))
+    text = text.replace(",", ".")
+    if not _PLAIN.fullmatch(text):
+        raise NoQuantity(refusal)
+    return Fraction(text)
+
+
+def _two_meanings(text: str, small: str) -> ValueError:
+    return ValueError(f"has two meanings; write {re.sub('[.,]', '', text)} or {small}")

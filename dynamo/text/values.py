@@ -1,0 +1,106 @@
+"""The values in a document of YAML or JSON, each read as the type of its field asks.
+
+A field keeps the type that it has in the program. Its annotation says in which unit it counts:
+
+    max_bytes: Annotated[int, SIZE]        # 500000000, "500000000" or "500 MB"
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Any
+
+from msgspec import Meta, inspect
+
+from dynamo.text import quantities
+
+SIZE = Meta(extra={"unit": "bytes"})
+RATE = Meta(extra={"unit": "bytes per second"})
+SECONDS = Meta(extra={"unit": "seconds"})
+DAYS = Meta(extra={"unit": "days"})
+SHARE = Meta(extra={"unit": "share"})
+
+_READERS: dict[object, Callable[[str], object]] = {
+    "bytes": quantities.read_size,
+    "bytes per second": quantities.read_rate,
+    "seconds": quantities.read_seconds,
+    "days": quantities.read_days,
+    "share": quantities.read_share,
+    inspect.IntType: quantities.read_whole,
+    inspect.FloatType: quantities.read_number,
+    inspect.BoolType: quantities.read_truth,
+}
+_EXACT_MAX = 2**53
+"""Up to here, a float is exactly the whole number that was typed."""
+
+describe_type: Callable[[Any], inspect.Type] = cache(inspect.type_info)
+"""Return the parts of an annotation. msgspec needs up to a millisecond for that."""
+
+
+class Misread(ValueError):
+    """A value that looks like a quantity, but cannot be read. The text says why."""
+
+    def __init__(self, path: str, value: str, why: str) -> None:
+        """`path` names the field, as in "expiry[0].days"."""
+        super().__init__(why)
+        self.path, self.value = path, value
+
+
+def read_values(value: object, kind: inspect.Type, path: str = "") -> Any:
+    """Return a document with numbers, truths and choices in place of the texts that spell them.
+
+    What does not fit its type stays as it is, for `msgspec.convert` to refuse. Raise `Misread` if
+    there is more to say than that.
+    """
+    choices = list_choices(kind)
+    if isinstance(value, str):
+        return _read_text(value, choices, path)
+    for choice, _ in choices:
+        match value, choice:
+            case float(), inspect.IntType() if value.is_integer() and abs(value) <= _EXACT_MAX:
+                return int(value)
+            case list(), inspect.ListType() | inspect.VarTupleType():
+                item = choice.item_type
+                return [read_values(each, item, f"{path}[{n}]") for n, each in enumerate(value)]
+            case Mapping(), inspect.StructType():
+                known = {field.encode_name: field.type for field in choice.fields}
+                return {
+                    name: read_values(each, known[name], join_path(path, name))
+                    if name in known
+                    else each
+                    for name, each in value.items()
+                }
+    return value
+
+
+def list_choices(kind: inspect.Type, unit: str = "") -> list[tuple[inspect.Type, str]]:
+    """Return the types that a field can have, each with its unit or ""."""
+    if isinstance(kind, inspect.Metadata):
+        return list_choices(kind.type, (kind.extra or {}).get("unit", unit))
+    if isinstance(kind, inspect.UnionType):
+        return [choice for each in kind.types for choice in list_choices(each, unit)]
+    return [(kind, unit)]
+
+
+def join_path(path: str, name: str) -> str:
+    """Return the full name of a field in the object at `path`, which is "" for the document."""
+    return f"{path}.{name}" if path else name
+
+
+def _read_text(text: str, choices: list[tuple[inspect.Type, str]], path: str) -> object:
+    if any(isinstance(choice, inspect.StrType) for choice, _ in choices):
+        return text
+    for choice, _ in choices:
+        for word in choice.values if isinstance(choice, inspect.LiteralType) else ():
+            if str(word).lower() == text.strip().lower():
+                return word
+    for choice, unit in choices:
+        if type(choice) in _READERS:
+            try:
+                return read_values(_READERS[unit or type(choice)](text), choice)
+            except quantities.NoQuantity:
+                continue
+            except ValueError as error:
+                raise Misread(path, text, str(error)) from None
+    return text

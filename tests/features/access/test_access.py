@@ -1,0 +1,461 @@
+"""Access control of the API port: every route with every kind of client."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket, NoSuchKey
+from dynamo.features.access.access_api import AccessApi
+from dynamo.features.access.credentials import Credentials
+from dynamo.features.access.gate import Gate
+from dynamo.features.access.keys import AccessKeys, NewKey
+from dynamo.features.access.keys_api import KeysApi
+from dynamo.features.access.rules.entries import Right, RightName
+from dynamo.features.access.rules.signature_v4 import make_link
+from dynamo.http.errors import Answer
+from dynamo.http.request import Request
+from dynamo.http.site import AccessCheck, ApiRoutes, Audit, Site, site
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.wire.peer_messages import BucketClaimReply
+from tests.support.http import Client
+from tests.support.routes import find_apis
+
+APIS = find_apis()
+CLIENTS = (
+    "nobody",
+    "read",
+    "write",
+    "owner",
+    "other",
+    "maker",
+    "admin",
+    "metrics",
+    "expired",
+    "revoked",
+)
+"""`other` owns another bucket, and `maker` has no right but to make buckets."""
+
+NOBODY_ELSE = frozenset(("admin",))
+ANY_KEY = frozenset(("read", "write", "owner", "other", "maker", "admin"))
+ALL = frozenset(CLIENTS)
+ROWS: dict[str, frozenset[str]] = {
+    "GET /": ALL,
+    "GET /console/<rest:file>": ALL,
+    "GET /openapi.json": ALL,
+    "GET /v1": ALL,
+    "GET /healthz": ALL,
+    "GET /readyz": ALL,
+    "GET /metrics": frozenset(("admin", "metrics")),
+    "GET /status/": ANY_KEY,
+    "POST /status/": ANY_KEY,
+    "GET /file/<bucket>/<rest:key>": frozenset(("read", "owner")),
+    "GET /v1/access": ALL - {"expired", "revoked"},
+    "GET /v1/buckets": ANY_KEY,
+    "GET /v1/buckets/<bucket>": frozenset(("read", "write", "owner", "admin")),
+    "PUT /v1/buckets/<bucket>": frozenset(("owner", "admin")),
+    "DELETE /v1/buckets/<bucket>": frozenset(("owner", "admin")),
+    "GET /v1/buckets/<bucket>/objects": frozenset(("read", "owner")),
+    "GET /v1/buckets/<bucket>/objects/<rest:key>": frozenset(("read", "owner")),
+    "PUT /v1/buckets/<bucket>/objects/<rest:key>": frozenset(("write", "owner")),
+    "DELETE /v1/buckets/<bucket>/objects/<rest:key>": frozenset(("write", "owner")),
+    "GET /v1/buckets/<bucket>/versions/<rest:key>": frozenset(("read", "owner")),
+    "GET /v1/buckets/<bucket>/deleted": frozenset(("read", "owner")),
+    "POST /v1/buckets/<bucket>/restore": ANY_KEY,
+    "GET /v1/buckets/<bucket>/settings": frozenset(("owner", "admin")),
+    "GET /v1/buckets/<bucket>/deliveries": frozenset(("owner", "admin")),
+    "GET /v1/deliveries": NOBODY_ELSE,
+    "GET /v1/buckets/<bucket>/changes": frozenset(("read", "owner")),
+    "GET /v1/mirrors": ANY_KEY,
+    "POST /v1/buckets/<bucket>/mirrors": frozenset(("owner", "admin")),
+    "DELETE /v1/buckets/<bucket>/mirrors/<mirror_id>": frozenset(("owner", "admin")),
+    "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/verify": frozenset(("owner", "admin")),
+    "POST /v1/buckets/<bucket>/mirrors/<mirror_id>/resume": frozenset(("owner", "admin")),
+    "GET /v1/remotes": NOBODY_ELSE,
+    "PUT /v1/remotes/<name>": NOBODY_ELSE,
+    "DELETE /v1/remotes/<name>": NOBODY_ELSE,
+    "PUT /v1/buckets/<bucket>/settings": ANY_KEY,
+    "GET /v1/buckets/<bucket>/keys": frozenset(("owner", "admin")),
+    "PUT /v1/buckets/<bucket>/keys/<key_id>": frozenset(("owner", "admin")),
+    "DELETE /v1/buckets/<bucket>/keys/<key_id>": frozenset(("owner", "admin")),
+    "GET /v1/ring/<bucket>/<rest:key>": frozenset(("read", "owner")),
+    "POST /v1/links": ANY_KEY,
+    "GET /v1/keys": NOBODY_ELSE,
+    "POST /v1/keys": NOBODY_ELSE,
+    "DELETE /v1/keys/<key_id>": NOBODY_ELSE,
+    "GET /v1/cluster": NOBODY_ELSE,
+    "POST /v1/cluster/leave": NOBODY_ELSE,
+    "POST /v1/cluster/remove": NOBODY_ELSE,
+    "GET /v1/problems": NOBODY_ELSE,
+    "GET /v1/room": NOBODY_ELSE,
+    "GET /v1/events": NOBODY_ELSE,
+    "GET /v1/ring": NOBODY_ELSE,
+    "GET /v1/repair": NOBODY_ELSE,
+    "GET /v1/ring/plan": NOBODY_ELSE,
+    "GET /v1/background": NOBODY_ELSE,
+    "POST /v1/background/<task>/pause": NOBODY_ELSE,
+    "POST /v1/background/<task>/resume": NOBODY_ELSE,
+    "POST /v1/background/<task>/hurry": NOBODY_ELSE,
+}
+"""The clients that may use each route. The requests are about the bucket `b`, which exists."""
+
+IN_HANDLERS = {
+    f"POST /{what}/"
+    for what in (
+        "create/bucket",
+        "delete/bucket",
+        "create/file",
+        "update/file",
+        "delete/file",
+        "read/file",
+    )
+}
+"""Forms name the bucket in their body, so their handlers check the rights."""
+
+
+class Alone:
+    """The view of a node that is the only member of its cluster."""
+
+    joined = True
+
+    def members(self) -> list[Any]:
+        return []
+
+    def was_away(self) -> bool:
+        return False
+
+
+class Returning(Alone):
+    """The view of a node that was away, and does not reach the others in time."""
+
+    def was_away(self) -> bool:
+        return True
+
+    async def catch_up(self) -> None:
+        pass
+
+
+class LocalBuckets(BucketCoordinator):
+    """Carries out changes on the table of one node, without other members."""
+
+    def __init__(self, table: BucketTable) -> None:
+        self.buckets = table
+        self.view = Alone()  # type: ignore[assignment]
+        self._changes_made = 0
+        self.elsewhere: dict[str, Bucket] = {}
+        """Buckets that other members know."""
+
+    async def find(self, name: str) -> Bucket:
+        if name not in self.elsewhere:
+            raise NoSuchBucket(name)
+        self.buckets._take(self.elsewhere[name])
+        return self.elsewhere[name]
+
+    async def make(  # type: ignore[override]
+        self, name: str, properties: BucketProperties, *, change: bool, **options: Any
+    ) -> BucketClaimReply:
+        self._changes_made += 1
+        known = self.buckets.get(name)
+        if known.is_there and not change:
+            raise BucketExists(name)
+        made = (
+            known.change(self._changes_made, properties)
+            if known.is_there
+            else known.create(self._changes_made, 0, properties)
+        )
+        self.buckets._take(made)
+        return BucketClaimReply("n1", made, True)
+
+    async def delete(self, name: str, **options: Any) -> BucketClaimReply:  # type: ignore[override]
+        self._changes_made += 1
+        known = self.buckets.get(name)
+        if not known.is_there:
+            raise NoSuchBucket(name)
+        self.buckets._take(known.delete(self._changes_made))
+        return BucketClaimReply("n1", self.buckets.get(name), False)
+
+
+class Node:
+    """A node whose handlers all answer 200, behind real access control."""
+
+    def __init__(self, address: str = "127.0.0.1", audit: Audit | None = None) -> None:
+        """Clients come from `address`."""
+        self._address, self._audit = address, audit
+        nothing: Any = None
+        self.clock = Clock()
+        self.clock.advance(1_800_000_000)
+        self.table = BucketTable(nothing, nothing)
+        self.buckets = LocalBuckets(self.table)
+        self.random = 0
+        self.keys = AccessKeys(self.buckets, (), self._random_bytes)
+        self.gate = Gate(
+            Credentials(self.keys, self.clock.seconds, "the admin's token", "the metrics's token"),
+            self.table,
+            Alone(),  # type: ignore[arg-type]
+            key_share=0.5,
+            find_file=nothing,
+        )
+        for name in ("b", "else"):
+            self.run(self.buckets.make(name, BucketProperties(), change=False))
+        self.held = self._make_keys()
+        self.client = self.serve(self.gate.check)
+
+    def serve(self, check: AccessCheck) -> Client:
+        """Return a client of a port with this access check."""
+        app = ApiRoutes()
+        for api in APIS:
+            for rule in api.app.url_map.iter_rules():  # type: ignore[attr-defined]
+                methods = sorted(set(rule.methods or ()) - {"HEAD"})
+                app.route(rule.rule, methods=methods, endpoint=f"{rule.rule} {methods}")(_answer)
+        return self.connect(
+            site(
+                app,
+                reactor=self.clock,
+                wall_clock=self.clock.seconds,
+                body_limit=1000,
+                audit=self._audit,
+                check_access=check,
+            )
+        )
+
+    def connect(self, server: Site) -> Client:
+        """Return a new connection to a server."""
+        return Client(server, self._address)
+
+    def _random_bytes(self, count: int) -> bytes:
+        self.random += 1
+        return bytes([self.random]) * count
+
+    def run(self, work: Any) -> Any:
+        try:
+            while True:
+                work.send(None)
+        except StopIteration as done:
+            return done.value
+
+    def allow(self, key: NewKey, right: RightName, bucket: str = "b", prefix: str = "") -> None:
+        place = self.table.get(bucket).bucket_id
+        self.run(self.keys.allow(Right(place, key.id, right, prefix)))
+
+    def _make_keys(self) -> dict[str, NewKey]:
+        held = {}
+        for name in ("read", "write", "owner", "other", "maker", "expired", "revoked"):
+            ends = 1 if name == "expired" else None
+            held[name] = self.run(self.keys.make(name, ends, create_buckets=name == "maker"))
+        for name in ("read", "write", "owner"):
+            self.allow(held[name], name)  # type: ignore[arg-type]
+        self.allow(held["other"], "owner", "else")
+        for name in ("expired", "revoked"):
+            self.allow(held[name], "owner")
+        self.run(self.keys.revoke(held["revoked"].id))
+        return held
+
+    def ask(self, client: str, method: str, path: str) -> int:
+        headers = {}
+        if client in self.held:
+            key = self.held[client]
+            headers["Authorization"] = f"Bearer {key.id}.{key.secret}"
+        elif client != "nobody":
+            headers["Authorization"] = f"Bearer the {client}'s token"
+        body = None if method in ("GET", "HEAD") else b""
+        return self.client.ask(method, path, body, headers=headers).status
+
+
+def _answer(request: Request, **_: str) -> Answer:
+    return Answer(200, [])
+
+
+def routes() -> set[str]:
+    return {
+        f"{method} {rule.rule}"
+        for api in APIS
+        for rule in api.app.url_map.iter_rules()  # type: ignore[attr-defined]
+        for method in rule.methods or ()
+        if method != "HEAD"
+    }
+
+
+def test_each_route_has_a_row() -> None:
+    assert routes() == ROWS.keys() | IN_HANDLERS
+
+
+@pytest.fixture(scope="module")
+def node() -> Node:
+    return Node()
+
+
+@pytest.mark.parametrize("row", sorted(ROWS))
+def test_a_route_serves_only_clients_with_the_right(node: Node, row: str) -> None:
+    method, _, route = row.partition(" ")
+    path = route.replace("<bucket>", "b").replace("<rest:key>", "k").replace("<rest:file>", "f")
+    path = path.replace("<task>", "scrub").replace("<key_id>", "DK1")
+    path = path.replace("<mirror_id>", "m").replace("<name>", "backup")
+    served = {client for client in CLIENTS if node.ask(client, method, path) == 200}
+    # An expired or a revoked key is refused also where a client without any key is served, but for
+    # routes that ask for nothing.
+    assert served == ROWS[row]
+
+
+def test_a_public_bucket_can_be_read_by_anybody() -> None:
+    node = Node()
+    for public, listed in (("read", 403), ("list", 200)):
+        properties = BucketProperties(public=public)  # type: ignore[arg-type]
+        node.run(node.buckets.make("b", properties, change=True))
+        assert node.ask("nobody", "GET", "/v1/buckets/b/objects/k") == 200
+        for end in ("", "/", "/?prefix=k"):
+            assert node.ask("nobody", "GET", f"/v1/buckets/b/objects{end}") == listed
+        assert node.ask("nobody", "PUT", "/v1/buckets/b/objects/k") == 403
+        assert node.ask("revoked", "GET", "/v1/buckets/b/objects/k") == 403
+
+
+def test_a_right_for_a_prefix_covers_only_files_that_begin_so() -> None:
+    node = Node()
+    key = node.run(node.keys.make("album", None, create_buckets=False))
+    node.held["album"] = key
+    node.allow(key, "read", prefix="2026/")
+    assert node.ask("album", "GET", "/v1/buckets/b/objects/2026/a.jpg") == 200
+    assert node.ask("album", "GET", "/v1/buckets/b/objects/2025/a.jpg") == 403
+    for path in ("/v1/buckets/b/objects", "/v1/buckets/b/objects/"):
+        assert node.ask("album", "GET", f"{path}?prefix=2026/") == 200
+        assert node.ask("album", "GET", path) == 403
+
+
+def test_only_who_may_store_files_can_send_one_before_its_bucket_is_known() -> None:
+    """Others could fill the disk with files that are refused in the end."""
+    node, found = Node(), set()
+
+    def check(request: Request, route: str, arguments: Any) -> Any:
+        checked = node.gate.check(request, route, arguments)
+        if request.access.can_store():
+            found.add(client)
+        return checked
+
+    node.client = node.serve(check)
+    for client in CLIENTS:
+        node.ask(client, "POST", "/create/file/")
+    assert found == {"write", "owner", "other"}
+    found.clear()
+    node.run(node.buckets.delete("else"))
+    client = "other"  # This key had rights in that bucket only.
+    node.ask(client, "POST", "/create/file/")
+    assert not found
+
+
+def test_a_refusal_names_the_credential_that_would_do() -> None:
+    node = Node()
+    for path, text in (
+        ("/v1/buckets", "Without an access key nobody may do this."),
+        ("/v1/keys", "Without the admin token nobody may do this."),
+        ("/metrics", "Without the admin token or the metrics token nobody may read the metrics."),
+    ):
+        assert node.client.ask("GET", path).json()["detail"] == text
+
+
+def test_a_browser_is_asked_for_a_password_where_people_go() -> None:
+    node = Node()
+    refused = node.client.ask("GET", "/file/b/k")
+    assert (refused.status, refused.headers["www-authenticate"][:5]) == (401, "Basic")
+    key = node.held["read"]
+    given = base64.b64encode(f"{key.id}:{key.secret}".encode()).decode()
+    assert (
+        node.client.ask("GET", "/file/b/k", headers={"Authorization": f"Basic {given}"}).status
+        == 200
+    )
+    wrong = base64.b64encode(f"{key.id}:x".encode()).decode()
+    assert (
+        node.client.ask("GET", "/file/b/k", headers={"Authorization": f"Basic {wrong}"}).status
+        == 401
+    )
+
+
+def test_a_request_has_at_most_64_parameters() -> None:
+    """Each would cost time for the signature, and again for each condition of a policy."""
+    node = Node()
+    for count, status in ((64, 403), (65, 400)):
+        path = f"/v1/buckets?{'&'.join(['a'] * count)}"
+        assert node.ask("nobody", "GET", path) == status
+
+
+def test_a_bucket_made_again_gives_no_old_rights() -> None:
+    node = Node()
+    node.run(node.buckets.delete("b"))
+    node.run(node.buckets.make("b", BucketProperties(), change=False))
+    assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403
+
+
+def test_a_bucket_that_this_node_has_missed_gives_nothing_away() -> None:
+    node = Node()
+    known = node.table.states.pop("b")
+    node.buckets.elsewhere = {"b": known}
+    assert node.ask("other", "GET", "/v1/buckets/b/objects/k") == 403
+    del node.table.states["b"]
+    assert node.ask("read", "GET", "/v1/buckets/b/objects/k") == 200
+    assert node.ask("other", "GET", "/v1/buckets/nowhere/objects/k") == 200, "the handler says 404"
+
+
+def test_a_node_that_was_away_uses_no_rights_in_an_older_bucket() -> None:
+    """It may hear of the buckets only when a handler asks for one."""
+    node = Node()
+    node.gate.view = Returning()  # type: ignore[assignment]
+    known = node.table.states["b"]
+    made_again = known.delete(known.stamp + 1).create(known.stamp + 2, 0, BucketProperties())
+    node.buckets.elsewhere = {"b": made_again}
+    assert node.ask("read", "GET", "/v1/buckets/b/objects/k") == 403
+    del node.table.states["b"]
+    assert node.ask("other", "GET", "/v1/buckets/b/objects/k") == 403
+    assert node.ask("other", "GET", "/v1/buckets/else/objects/k") == 200
+
+
+def test_only_existing_keys_get_rights() -> None:
+    node = Node()
+    with pytest.raises(NoSuchKey):
+        node.allow(node.held["revoked"], "read")
+    with pytest.raises(AccessDenied):
+        node.keys.secret_of(node.held["revoked"].id, 0.0)
+
+
+def test_a_secret_is_refused_if_others_could_have_read_it() -> None:
+    """A signature is accepted from everywhere, because it does not contain the secret."""
+    node = Node("192.0.2.7")
+    assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403
+    assert node.ask("admin", "GET", "/v1/cluster") == 403
+    key, host, path = node.held["owner"], b"node", b"/v1/buckets/b/objects/k"
+    link = make_link(b"GET", path, host, key.id, key.secret, node.clock.seconds(), 60)
+    target = f"{path.decode()}?{link.decode()}"
+    assert node.client.ask("GET", target).status == 200
+    node.clock.advance(61)
+    assert node.client.ask("GET", target).status == 403
+
+
+def test_a_client_learns_who_it_is_and_what_it_may_do() -> None:
+    node, nothing = Node(), Any
+    describe = KeysApi(node.keys, nothing, node.clock.seconds).describe  # type: ignore[arg-type]
+    app = AccessApi(describe, "n1:9001", "demo", lambda: ["n1:8001", "n2:8001"]).app
+
+    def ask(**headers: str) -> Any:
+        return client.ask("GET", "/v1/access", headers=headers).json()
+
+    client = Client(site(app, reactor=node.clock, wall_clock=node.clock.seconds, body_limit=1000))
+    places = {"s3": "n1:9001", "cluster": "demo", "nodes": ["n1:8001", "n2:8001"]}
+    assert ask() == {"access": "open", "client": "everybody", "key": None, **places}
+    limited = site(
+        app,
+        reactor=node.clock,
+        wall_clock=node.clock.seconds,
+        body_limit=1000,
+        check_access=node.gate.check,
+    )
+    client = Client(limited, "127.0.0.1")
+    nothing_more: dict[str, Any] = {"s3": None, "cluster": None, "nodes": []}
+    assert ask() == {"access": "keys", "client": "nobody", "key": None, **nothing_more}
+    assert ask(Authorization="Bearer the admin's token")["client"] == "admin"
+    key = node.held["read"]
+    told = ask(Authorization=f"Bearer {key.id}.{key.secret}")["key"]
+    assert (told["id"], told["name"], told["create_buckets"]) == (key.id, "read", False)
+    assert told["rights"] == [{"bucket": "b", "right": "read", "prefix": None}]
+    assert ask(Authorization=f"Bearer {key.id}.wrong")["code"] == "wrong_secret"

@@ -1,0 +1,132 @@
+"""The preparations of a cluster for access keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import attrs
+import msgspec
+import pytest
+from twisted.logger import LogEvent, formatEvent
+
+from dynamo.features.access.keys import token_digest
+from dynamo.features.access.rules.entries import ADMIN, FIRST
+from dynamo.features.access.setup import LATER_S, AccessSetup
+from tests.support.cluster import GossipCluster, TestCluster
+from tests.support.logs import hearing
+from tests.support.s3 import S3Cluster
+
+
+def offer_tokens(cluster: TestCluster, folder: Path) -> list[AccessSetup]:
+    """Give each node a token for a cluster without one, and a folder of its own."""
+    setups = [node.access_setup for node in cluster.nodes.values()]
+    for setup in setups:
+        config = setup.preparation.config
+        place = msgspec.structs.replace(config.node, data_dir=folder / config.node.name)
+        setup.preparation = attrs.evolve(
+            setup.preparation,
+            config=msgspec.structs.replace(config, node=place),
+            spare_admin_token=f"the token of {config.node.name}",
+        )
+    return setups
+
+
+def test_a_cluster_that_asks_for_keys_from_now_on_gets_one_admin_token(tmp_path: Path) -> None:
+    """Each node offers one, and a single one is used."""
+    cluster = S3Cluster(2, access="keys").cluster
+    setups = offer_tokens(cluster, tmp_path)
+    cluster.pass_time(LATER_S + 1)
+    (file,) = tmp_path.glob("*/secrets/*")
+    token = file.read_text().strip()
+    assert token == f"the token of {file.parts[-3]}"
+    assert all(setup.keys.is_admin_token(token) for setup in setups)
+
+
+def test_a_node_that_was_cut_off_keeps_no_other_admin_token(tmp_path: Path) -> None:
+    """At its next start, it would replace the token that the operators know."""
+    cluster = S3Cluster(3, access="keys").cluster
+    setups = offer_tokens(cluster, tmp_path)
+    cluster.apart("n1")
+    cluster.pass_time(10)
+    assert (tmp_path / "n1/secrets/admin").exists(), "n1 has tried to give its own"
+    heard = cluster.nodes["n2"].buckets.states.values()
+    cluster.wait(cluster.nodes["n1"].buckets.merge(list(heard)))
+    cluster.heal()
+    cluster.pass_time(10)
+    (file,) = tmp_path.glob("*/secrets/*")
+    assert file.parts[-3] != "n1"
+    assert all(setup.keys.is_admin_token(file.read_text().strip()) for setup in setups)
+
+
+def test_a_node_takes_back_its_admin_token_if_the_cluster_has_got_another(tmp_path: Path) -> None:
+    """Two nodes gave one at the same moment, and both have shown it."""
+    cluster = S3Cluster(2, access="keys").cluster
+    offer_tokens(cluster, tmp_path)
+    cluster.pass_time(LATER_S + 1)
+    assert len(list(tmp_path.glob("*/secrets/*"))) == 1
+    given = cluster.nodes["n1"].buckets.get(ADMIN)
+    properties = msgspec.structs.replace(given.properties, entry=token_digest("another"))
+    other = msgspec.structs.replace(given, made=given.made + 1, properties=properties)
+    with hearing_lines("is no longer valid") as lines:
+        for node in cluster.nodes.values():
+            cluster.wait(node.buckets.merge([other]))
+        cluster.pass_time(LATER_S + 1)
+    assert len(lines) == 1
+    assert list(tmp_path.glob("*/secrets/*")) == []
+
+
+@contextmanager
+def hearing_lines(about: str) -> Iterator[list[str]]:
+    """Return a list that gets the lines of the log that contain a text."""
+    lines = list[str]()
+
+    def hear(event: LogEvent) -> None:
+        line = formatEvent(event)
+        if about in line:
+            lines.append(line)
+
+    with hearing(hear):
+        yield lines
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_the_first_key_is_shown_though_the_first_try_to_make_it_failed(is_named: bool) -> None:
+    """The link broke when both nodes knew the key, or when one knew that it is the first."""
+    cluster = GossipCluster(serves=True)
+    with hearing_lines("This is the first access key") as lines:
+        for name in ("n1", "n2"):
+            cluster.start(name, "n1", access="keys")
+        tables = [node.buckets.access for node in cluster.up]
+
+        def is_half_made() -> bool:
+            return any(t.first_key for t in tables) if is_named else all(t.keys for t in tables)
+
+        assert cluster.schedule.run_while(lambda: not is_half_made(), cluster.schedule.now + 30)
+        cluster.apart("n1")
+        cluster.link("n1", "n2").deaf = True  # An answer that n2 is about to give is lost too.
+        cluster.pass_time(30)
+        assert lines == []
+        cluster.link("n1", "n2").deaf = False
+        cluster.heal()
+        cluster.pass_time(LATER_S)
+    first = cluster.nodes["n1"].buckets.access.first_key
+    assert [first in line for line in lines] == [True]
+
+
+def test_a_node_says_if_another_key_than_the_one_that_it_has_shown_is_the_first() -> None:
+    """Two nodes made one at the same moment."""
+    with hearing_lines("first access key") as lines:
+        cluster = S3Cluster(2, access="keys").cluster
+        cluster.pass_time(1)
+        node = cluster.nodes["n1"]
+        shown = node.buckets.get(FIRST)
+        properties = msgspec.structs.replace(shown.properties, entry=b"DKOTHER")
+        other = msgspec.structs.replace(shown, made=shown.made + 1, properties=properties)
+        for each in cluster.nodes.values():
+            cluster.wait(each.buckets.merge([other]))
+        cluster.pass_time(LATER_S)
+    told, corrected = lines
+    assert shown.properties.entry.decode() in told
+    assert "The first access key of the cluster is DKOTHER" in corrected

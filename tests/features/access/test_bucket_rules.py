@@ -1,0 +1,165 @@
+"""Access to a bucket and its files: rights, policies, ACLs and the settings that limit them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.acl import Acl, canned_acl, encode_acl
+from dynamo.features.access.rules.bucket_rules import Access, is_allowed, owner_of_upload
+from dynamo.features.access.rules.entries import Right
+from dynamo.features.access.rules.s3_actions import ACTIONS
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+
+OWNER, READER, WRITER, OTHER = "DKOWNER", "DKREADER", "DKWRITER", "DKOTHER"
+
+
+def bucket(public: Any = None, **documents: str) -> Bucket:
+    """Return a bucket. An underscore in the name of a document stands for a hyphen."""
+    properties = BucketProperties(owner=OWNER, public=public)
+    texts = {name.replace("_", "-"): text for name, text in documents.items()}
+    return Bucket("album").create(1, 1, properties.with_documents(0, texts))
+
+
+def acl(name: str, owner: str = OWNER) -> Acl:
+    found = canned_acl(name, owner, OWNER)
+    assert found is not None
+    return found
+
+
+def policy(effect: str, action: str, principal: Any = "*") -> str:
+    resources = ["arn:aws:s3:::album", "arn:aws:s3:::album/*"]
+    each = {"Effect": effect, "Principal": principal, "Action": action, "Resource": resources}
+    return json.dumps({"Statement": [each]})
+
+
+def table(place: Bucket) -> AccessTable:
+    """Return a table in which a reader and a writer have their rights in the bucket."""
+    found = AccessTable()
+    for key_id, right in ((READER, "read"), (WRITER, "write")):
+        entry = Bucket(Right(place.bucket_id, key_id, right).entry_name)  # type: ignore[arg-type]
+        found.update(entry.create(1, 1, BucketProperties()))
+    return found
+
+
+def allowed(
+    place: Bucket, action: str, stored: Acl | None = None, is_key_free: bool = False, **values: str
+) -> set[str | None]:
+    """Return the clients that may do something. None stands for one without an access key."""
+
+    def may(key_id: str | None) -> bool:
+        access = Access(
+            bucket=place,
+            key_id=key_id,
+            action=action,
+            key="a",
+            values=lambda key: [values[key]] if key in values else (),
+            stored=stored,
+            is_key_free=is_key_free,
+        )
+        return is_allowed(table(place), access)
+
+    return {key_id for key_id in (OWNER, READER, WRITER, OTHER, None) if may(key_id)}
+
+
+ALL = {OWNER, READER, WRITER, OTHER, None}
+
+
+def test_without_documents_rights_decide() -> None:
+    assert allowed(bucket(), "GetObject") == {OWNER, READER}
+    assert allowed(bucket(), "PutObject") == {OWNER, WRITER}
+    assert allowed(bucket(), "PutBucketPolicy") == {OWNER}
+    assert allowed(bucket("read"), "GetObject") == ALL
+    assert allowed(bucket("read"), "ListBucket") == {OWNER, READER}
+
+
+@pytest.mark.parametrize("action", sorted(ACTIONS))
+def test_a_bucket_gives_strangers_nothing(action: str) -> None:
+    assert not {OTHER, None} & allowed(bucket(), action)
+    assert OWNER in allowed(bucket(), action)
+
+
+@pytest.mark.parametrize(
+    ("canned", "lists", "writes"),
+    [
+        ("private", {OWNER, READER}, {OWNER, WRITER}),
+        ("public-read", ALL, {OWNER, WRITER}),
+        ("public-read-write", ALL, ALL),
+        ("authenticated-read", ALL - {None}, {OWNER, WRITER}),
+    ],
+)
+def test_the_acl_of_a_bucket_lets_others_list_and_write(
+    canned: str, lists: set[str], writes: set[str]
+) -> None:
+    place = bucket(acl=encode_acl(acl(canned)))
+    assert allowed(place, "ListBucket") == lists
+    for action in ("PutObject", "DeleteObject"):
+        assert allowed(place, action, is_key_free=True) == writes
+        assert allowed(place, action) == {OWNER, WRITER}, "the object of somebody else stays"
+    assert allowed(place, "GetObject") == {OWNER, READER}, "the ACL of the object decides"
+    assert allowed(place, "PutBucketAcl") == {OWNER}
+
+
+def test_the_acl_of_an_object_lets_others_read_it() -> None:
+    assert allowed(bucket(), "GetObject", acl("public-read")) == ALL
+    assert allowed(bucket(), "GetObjectAcl", acl("public-read")) == {OWNER, READER}
+    assert allowed(bucket(), "PutObject", acl("public-read-write")) == {OWNER, WRITER}
+
+
+def test_the_object_of_another_user_is_closed_to_the_owner_of_the_bucket() -> None:
+    assert allowed(bucket(), "GetObject", acl("private", OTHER)) == {OTHER}
+    assert allowed(bucket(), "GetObject", acl("bucket-owner-read", OTHER)) == {OTHER, OWNER}
+    assert allowed(bucket(), "DeleteObject") == {OWNER, WRITER}
+    enforced = bucket(ownership="BucketOwnerEnforced")
+    assert allowed(enforced, "GetObject", acl("private", OTHER)) == {OWNER, READER}
+
+
+def test_a_policy_reaches_only_objects_of_the_owner_of_the_bucket() -> None:
+    place = bucket(policy=policy("Allow", "s3:GetObject"))
+    assert allowed(place, "GetObject") == ALL
+    assert allowed(place, "GetObject", acl("private", OTHER)) == {OTHER}
+
+
+def test_a_policy_denies_also_the_owner_but_not_to_correct_it() -> None:
+    place = bucket("list", policy=policy("Deny", "s3:*"))
+    assert allowed(place, "GetObject", acl("public-read")) == set()
+    assert allowed(place, "ListBucket") == set()
+    assert allowed(place, "DeleteBucketPolicy") == {OWNER}
+
+
+def test_a_public_access_block_closes_what_was_open() -> None:
+    def block(name: str) -> str:
+        return json.dumps({name: True})
+
+    public = policy("Allow", "s3:*")
+    ignoring = bucket(acl=encode_acl(acl("public-read")), public_access=block("ignore_public_acls"))
+    assert allowed(ignoring, "ListBucket") == {OWNER, READER}
+    assert allowed(ignoring, "GetObject", acl("public-read")) == {OWNER, READER}
+    restricted = bucket("list", policy=public, public_access=block("restrict_public_buckets"))
+    assert allowed(restricted, "GetObject") == {OWNER, READER}
+    named = policy("Allow", "s3:GetObject", {"AWS": OTHER})
+    restricted = bucket(policy=named, public_access=block("restrict_public_buckets"))
+    assert allowed(restricted, "GetObject") == {OWNER, READER, OTHER}
+
+
+@pytest.mark.parametrize(
+    "documents",
+    [{"policy": "{}"}, {"public_access": "?"}, {"ownership": "Nobody"}],
+)
+def test_a_document_of_a_newer_release_opens_nothing(documents: Mapping[str, str]) -> None:
+    place = bucket("list", **documents)
+    for action in ("GetObject", "ListBucket", "PutObject"):
+        assert allowed(place, action) == {OWNER}
+
+
+def test_who_owns_an_upload() -> None:
+    place = bucket(acl=encode_acl(acl("public-read-write")))
+    owners = {key: owner_of_upload(table(place), place, key, "a") for key in (OWNER, WRITER, None)}
+    assert owners == {OWNER: None, WRITER: None, None: ""}, "they upload for the bucket's owner"
+    assert owner_of_upload(table(place), place, OTHER, "a") == OTHER
+    enforced = bucket(ownership="BucketOwnerEnforced")
+    assert owner_of_upload(table(enforced), enforced, OTHER, "a") is None

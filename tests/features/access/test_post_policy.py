@@ -1,0 +1,100 @@
+"""Policies of upload forms."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+
+from dynamo.errors import AccessDenied
+from dynamo.features.access.rules.post_policy import BadFormPolicy, decode_policy
+
+NOW = 1_798_761_600.0
+"""2027-01-01T00:00:00Z"""
+
+FIELDS = {"bucket": "album", "key": "2027/a", "content-type": "image/png", "x-ignore-me": "x"}
+CONDITIONS = [{"bucket": "album"}, ["starts-with", "$key", "2027/"]]
+TYPE = ["starts-with", "$Content-Type", "image/"]
+
+
+def encoded(document: Any) -> str:
+    return base64.b64encode(json.dumps(document).encode()).decode()
+
+
+def check(conditions: list[Any], fields: Mapping[str, str] = {}, now: float = NOW) -> None:
+    document = {"expiration": "2027-01-01T00:00:10.000Z", "conditions": conditions}
+    decode_policy(encoded(document)).check({**FIELDS, **fields}, now)
+
+
+def test_a_form_that_fits_its_policy_passes() -> None:
+    check([*CONDITIONS, TYPE])
+    check([{"BUCKET": "album"}, ["EQ", "$KEY", "2027/a"], {"Content-type": "image/png"}])
+    check([*CONDITIONS, TYPE, ["eq", "$x-amz-meta-a", "1"]], {"x-amz-meta-a": "1"})
+
+
+@pytest.mark.parametrize(
+    ("conditions", "why"),
+    [
+        ([*CONDITIONS], "Extra input fields: content-type"),
+        ([CONDITIONS[1], TYPE], "Extra input fields: bucket"),
+        ([*CONDITIONS, TYPE, {"acl": "private"}], r'failed: \["eq", "\$acl", "private"\]'),
+        ([*CONDITIONS, ["starts-with", "$Content-Type", "text/"]], "failed"),
+        ([*CONDITIONS, TYPE, ["ends-with", "$key", "a"]], "failed"),
+        ([*CONDITIONS, TYPE, ["eq", "key", "2027/a"]], "failed"),
+    ],
+)
+def test_a_form_that_breaks_its_policy_is_refused(conditions: list[Any], why: str) -> None:
+    with pytest.raises(AccessDenied, match=why):
+        check(conditions)
+
+
+def test_a_dollar_may_be_escaped() -> None:
+    """AWS asks for it, although JSON has no such escape."""
+    text = r'{"expiration": "2027-01-01T00:00:00Z", "conditions": [{"key": "\$a\\$"}]}'
+    policy = decode_policy(base64.b64encode(text.encode()).decode())
+    policy.check({"key": "$a\\$"}, NOW)
+
+
+def test_each_of_several_types_must_fit() -> None:
+    check([*CONDITIONS, TYPE], {"content-type": "image/png, image/gif"})
+    with pytest.raises(AccessDenied):
+        check([*CONDITIONS, TYPE], {"content-type": "image/png, text/html"})
+
+
+def test_a_policy_ends() -> None:
+    with pytest.raises(AccessDenied, match="expired"):
+        check([*CONDITIONS, TYPE], now=NOW + 11)
+
+
+def test_the_narrowest_range_of_sizes_counts() -> None:
+    ranges = [["content-length-range", 1, 90], ["Content-Length-Range", "5", "100"]]
+    document = {"expiration": "2027-01-01T00:00:00Z", "conditions": [*CONDITIONS, *ranges]}
+    assert decode_policy(encoded(document)).size_range() == (5, 90)
+    document["conditions"] = CONDITIONS
+    assert decode_policy(encoded(document)).size_range() == (0, None)
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        [],
+        {"conditions": CONDITIONS},
+        {"expiration": "2027-01-01T00:00:00Z"},
+        {"expiration": "soon", "conditions": CONDITIONS},
+        {"expiration": 5, "conditions": CONDITIONS},
+        {"expiration": "2027-01-01T00:00:00Z", "conditions": {}},
+        {"expiration": "2027-01-01T00:00:00Z", "conditions": [{}]},
+        {"expiration": "2027-01-01T00:00:00Z", "conditions": [{"acl": "a", "key": "b"}]},
+        {"expiration": "2027-01-01T00:00:00Z", "conditions": [{"acl": 1}]},
+        {"expiration": "2027-01-01T00:00:00Z", "conditions": [["eq", "$key"]]},
+        {"expiration": "2027-01-01T00:00:00Z", "conditions": CONDITIONS, "more": 1},
+    ],
+)
+def test_malformed_policies_are_refused(document: Any) -> None:
+    with pytest.raises(BadFormPolicy):
+        decode_policy(encoded(document))
+    with pytest.raises(BadFormPolicy):
+        decode_policy("no base64 at all")

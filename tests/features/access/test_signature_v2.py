@@ -1,0 +1,118 @@
+"""AWS Signature Version 2, with the examples of the AWS documentation."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+
+import pytest
+
+from dynamo.errors import AccessDenied
+from dynamo.features.access.rules.signature_v2 import read_old_signature, require_covered
+from dynamo.features.access.rules.signature_v4 import RequestLine
+
+SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+NOW = datetime(2007, 3, 27, 19, 36, 42, tzinfo=UTC).timestamp()
+LINK = (
+    b"AWSAccessKeyId=AKIAIOSFODNN7EXAMPLE&Signature=NpgCjnDzrM%2BWFzoENXmpNDUsSn8%3D"
+    b"&Expires=1175139620"
+)
+
+
+def line(
+    method: bytes, path: bytes, value: bytes, query: bytes = b"", **fields: bytes
+) -> RequestLine:
+    """Return a request to the bucket `johnsmith`, which the Host header names."""
+    known = {name.replace("_", "-").encode(): text for name, text in fields.items()}
+    known[b"authorization"] = b"AWS AKIAIOSFODNN7EXAMPLE:" + value
+    return RequestLine(method, path, query, known, b"/johnsmith")
+
+
+def is_valid(request: RequestLine, now: float = NOW, secret: str = SECRET) -> bool:
+    signature = read_old_signature(request, now)
+    assert signature is not None
+    return signature.is_made_with(secret, request)
+
+
+@pytest.mark.parametrize(
+    "request_line",
+    [
+        line(
+            b"GET",
+            b"/photos/puppy.jpg",
+            b"bWq2s1WEIj+Ydj0vQ697zp+IXMU=",
+            date=b"Tue, 27 Mar 2007 19:36:42 +0000",
+        ),
+        line(
+            b"PUT",
+            b"/photos/puppy.jpg",
+            b"MyyxeRY7whkBe+bq8fHCL/2kKUg=",
+            content_type=b"image/jpeg",
+            content_length=b"94328",
+            date=b"Tue, 27 Mar 2007 21:15:45 +0000",
+        ),
+        line(
+            b"GET",
+            b"/",
+            b"htDYFYduRNen8P9ZfE/s9SuKy0U=",
+            b"prefix=photos&max-keys=50&marker=puppy",
+            date=b"Tue, 27 Mar 2007 19:42:41 +0000",
+        ),
+        line(
+            b"GET",
+            b"/",
+            b"c2WLPFtWHVgbEmeEG93a4cG37dM=",
+            b"acl",
+            date=b"Tue, 27 Mar 2007 19:44:46 +0000",
+        ),
+    ],
+    ids=["get", "put", "list", "acl"],
+)
+def test_the_examples_of_the_documentation_are_valid(request_line: RequestLine) -> None:
+    now = parsedate_to_datetime(request_line.fields[b"date"].decode()).timestamp()
+    assert is_valid(request_line, now)
+    assert not is_valid(request_line, now, "another secret")
+
+
+def test_the_link_of_the_documentation_is_valid_until_it_ends() -> None:
+    request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, {}, b"/johnsmith")
+    assert is_valid(request, 1175139620)
+    with pytest.raises(AccessDenied, match="not valid any more"):
+        is_valid(request, 1175139621)
+    assert is_valid(request, 1175139620 - 365 * 86400), "only version 4 has a limit of 7 days"
+
+
+def test_a_client_cannot_add_headers_to_a_link() -> None:
+    fields = {b"x-amz-acl": b"public-read"}
+    request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, fields, b"/johnsmith")
+    assert not is_valid(request, 1175139620)
+
+
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({}, "no_date"),
+        ({"date": b"today"}, "no_date"),
+        ({"date": b"Tue, 27 Mar 2007 19:56:42 +0000"}, "clock_differs"),
+        ({"date": b"Tue, 27 Mar 1907 19:36:42 +0000"}, "no_date"),
+        ({"date": b"Tue, 27 Mar 2007 19:36:42 +0000", "x-amz-date": b""}, "no_date"),
+    ],
+)
+def test_refused_signatures_say_why(fields: dict[str, bytes], code: str) -> None:
+    with pytest.raises(AccessDenied) as caught:
+        is_valid(line(b"GET", b"/", b"x", **fields))
+    assert caught.value.code == code
+
+
+@pytest.mark.parametrize("more", [b"&acl", b"&%61cl", b"&%61cl=", b"&version%49d=1"])
+def test_a_link_is_for_one_operation_only(more: bytes) -> None:
+    """A parameter chooses the operation, also if its name is escaped."""
+    request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK + more, {}, b"/johnsmith")
+    assert not is_valid(request, 1175139620)
+
+
+def test_a_link_must_not_choose_an_operation_that_the_signature_does_not_cover() -> None:
+    with pytest.raises(AccessDenied, match=r"version 4 can be for \?retention"):
+        require_covered(LINK + b"&%72etention", ["retention", "versionId"])
+    require_covered(LINK + b"&acl", ["acl"])
+    require_covered(b"retention", ["retention"])

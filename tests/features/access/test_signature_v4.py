@@ -1,0 +1,138 @@
+"""AWS Signature Version 4, with the examples of the AWS documentation."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.errors import AccessDenied
+from dynamo.features.access.rules.signature_v4 import (
+    EMPTY,
+    RequestLine,
+    make_link,
+    read_signature,
+)
+
+SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+NOW = datetime(2013, 5, 24, tzinfo=UTC).timestamp()
+SCOPE = b"AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request"
+
+
+def signed(method: bytes, path: bytes, query: bytes, value: bytes, **more: bytes) -> RequestLine:
+    fields = {
+        b"host": b"examplebucket.s3.amazonaws.com",
+        b"x-amz-content-sha256": EMPTY,
+        b"x-amz-date": b"20130524T000000Z",
+        **{name.replace("_", "-").encode(): text for name, text in more.items()},
+    }
+    names = b";".join(sorted(fields))
+    fields[b"authorization"] = b"AWS4-HMAC-SHA256 Credential=%s,SignedHeaders=%s,Signature=%s" % (
+        SCOPE,
+        names,
+        value,
+    )
+    return RequestLine(method, path, query, fields)
+
+
+def is_valid(line: RequestLine, secret: str = SECRET, now: float = NOW) -> bool:
+    signature = read_signature(line, now)
+    assert signature is not None
+    return signature.is_made_with(secret, line)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        signed(
+            b"GET",
+            b"/test.txt",
+            b"",
+            b"f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41",
+            range=b"bytes=0-9",
+        ),
+        signed(
+            b"GET",
+            b"/",
+            b"lifecycle",
+            b"fea454ca298b7da1c68078a5d1bdbfbbe0d65c699e0f91ac7a200a0136783543",
+        ),
+        signed(
+            b"GET",
+            b"/",
+            b"max-keys=2&prefix=J",
+            b"34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7",
+        ),
+    ],
+    ids=["object", "lifecycle", "listing"],
+)
+def test_the_examples_of_the_documentation_are_valid(line: RequestLine) -> None:
+    assert is_valid(line)
+    assert not is_valid(line, "another secret")
+    assert not is_valid(RequestLine(b"PUT", line.path, line.query, line.fields))
+
+
+def test_the_link_of_the_documentation_is_valid_for_a_day() -> None:
+    query = (
+        b"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential="
+        + SCOPE.replace(b"/", b"%2F")
+        + b"&X-Amz-Date=20130524T000000Z&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
+        b"&X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404"
+    )
+    line = RequestLine(b"GET", b"/test.txt", query, {b"host": b"examplebucket.s3.amazonaws.com"})
+    assert is_valid(line, now=NOW + 86400)
+    with pytest.raises(AccessDenied, match="not valid any more"):
+        is_valid(line, now=NOW + 86401)
+
+
+@given(key=st.text(min_size=1).map(lambda t: t.encode()), seconds=st.integers(1, 604800))
+def test_a_link_is_good_for_its_own_file_only(key: bytes, seconds: int) -> None:
+    path = b"/b/" + b"".join(b"%%%02X" % byte for byte in key)
+    link = make_link(b"GET", path, b"n1:80", "DK1", SECRET, NOW, seconds)
+    assert is_valid(RequestLine(b"GET", path, link, {b"host": b"n1:80"}))
+    assert not is_valid(RequestLine(b"GET", path + b"x", link, {b"host": b"n1:80"}))
+    assert not is_valid(RequestLine(b"GET", path, link, {b"host": b"n2:80"}))
+    assert not is_valid(RequestLine(b"PUT", path, link, {b"host": b"n1:80"}))
+
+
+def test_a_plus_in_a_link_is_a_space_as_for_the_handlers() -> None:
+    """Otherwise a link for one name could be changed into one for another."""
+    host = {b"host": b"n1:80"}
+    link = make_link(b"GET", b"/b", b"n1:80", "DK1", SECRET, NOW, 60, [(b"prefix", b"a+b")])
+    assert is_valid(RequestLine(b"GET", b"/b", link, host))
+    assert not is_valid(RequestLine(b"GET", b"/b", link.replace(b"a%2Bb", b"a+b"), host))
+
+
+def test_a_request_without_a_signature_has_none() -> None:
+    assert read_signature(RequestLine(b"GET", b"/", b"prefix=a", {b"host": b"n1"}), NOW) is None
+
+
+def test_refused_signatures_say_why() -> None:
+    good = signed(b"GET", b"/", b"", b"0" * 64)
+    for change, code in (
+        ({b"x-amz-date": b"20130524T001501Z"}, "clock_differs"),
+        ({b"x-amz-date": b"20130523T235959Z"}, "bad_signature"),
+        ({b"x-amz-date": b"yesterday"}, "no_date"),
+        ({b"x-amz-acl": b"public-read"}, "unsigned_header"),
+        ({b"authorization": b"AWS4-HMAC-SHA256 Credential=x"}, "bad_signature"),
+    ):
+        line = RequestLine(b"GET", b"/", b"", {**good.fields, **change})
+        with pytest.raises(AccessDenied) as caught:
+            read_signature(line, NOW)
+        assert caught.value.code == code
+
+
+def test_a_signature_names_each_header_once() -> None:
+    """Otherwise a small request could contain gigabytes to check."""
+    line = signed(b"GET", b"/", b"", b"0" * 64)
+    many = line.fields[b"authorization"].replace(b"=host", b"=host;host")
+    with pytest.raises(AccessDenied, match="names a header twice"):
+        read_signature(RequestLine(b"GET", b"/", b"", {**line.fields, b"authorization": many}), NOW)
+    query = (
+        b"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=%s&X-Amz-Date=20130524T000000Z"
+        b"&X-Amz-SignedHeaders=host;host&X-Amz-Signature=%s" % (SCOPE, b"0" * 64)
+    )
+    with pytest.raises(AccessDenied, match="names a header twice"):
+        read_signature(RequestLine(b"GET", b"/", query, {b"host": b"n1"}), NOW)

@@ -1,0 +1,128 @@
+"""Tests of the rules by which a follower tries changes again."""
+
+from __future__ import annotations
+
+from math import inf
+from random import Random
+
+import pytest
+
+from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
+from dynamo.features.feed.rules.changes import Change
+
+
+def change(key: str, order: int = 1, is_minor: bool = False) -> Change:
+    return Change(key, "stored", None, "", order, order, is_minor)
+
+
+def drain(backlog: Backlog, accepts, until: float, is_down=False, room=1000) -> list[float]:
+    """Send one change at a time, and return the times of the tries."""
+    now, tries = 0.0, []
+    while (now := max(now, backlog.due)) < until:
+        taken = backlog.take(now, 1)
+        tries.append(now)
+        if accepts(taken[0].key, now):
+            backlog.succeed(taken)
+        else:
+            backlog.fail(taken, now, is_down=is_down, room=room)
+    return tries
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_follower_that_goes_on_from_any_moment_misses_nothing(seed: int) -> None:
+    rng, feed, accepted = Random(seed), [], {}
+    backlog, read, sending = Backlog("0", 0), 0, []
+    for now in range(300):
+        step = rng.random()
+        if step < 0.3:
+            keys = rng.sample("abcdefgh", rng.randrange(4))
+            feed.append([change(key, now + 1, rng.random() < 0.3) for key in keys])
+        if step < 0.4 and read < len(feed):
+            read += 1
+            backlog.add(feed[read - 1], str(read), now)
+        elif step < 0.7 and (taken := backlog.take(now, 3)):
+            assert not {c.key for c in taken} & {c.key for batch in sending for c in batch}
+            sending.append(taken)
+        elif step < 0.97 and sending:
+            taken = sending.pop(rng.randrange(len(sending)))
+            if rng.random() < 0.5:
+                backlog.succeed(taken)
+                for each in taken:
+                    accepted.setdefault(each.key, []).append(each)
+            elif seed % 2:
+                backlog.fail(taken, now, is_down=rng.random() < 0.3, room=3)
+            else:
+                sizes = {each.key: rng.choice([0, None]) for each in taken if rng.random() < 0.7}
+                assert backlog.refuse(taken, sizes, now, room=8) == 0
+                for each in (each for each in taken if each.key not in sizes):
+                    accepted.setdefault(each.key, []).append(each)
+        elif step >= 0.97:
+            backlog = Backlog(backlog.position, 0, backlog.set_aside)
+            read, sending = int(backlog.position), []
+        assert len(backlog.set_aside) <= (3 if seed % 2 else 8)
+        for passed in (each for page in feed[: int(backlog.position)] for each in page):
+            kept = [*accepted.get(passed.key, ()), *backlog.set_aside]
+            assert any(
+                c.key == passed.key and c.order >= passed.order and c.is_minor <= passed.is_minor
+                for c in kept
+            )
+
+
+def test_a_target_that_fails_every_third_try_causes_no_pause() -> None:
+    backlog, count = Backlog("0", 0), iter(range(10**6))
+    backlog.add([change(str(n)) for n in range(300)], "1", 0)
+    assert set(drain(backlog, lambda key, now: next(count) % 3, inf)) == {0.0}
+    assert (len(backlog), backlog.position) == (0, "1")
+
+
+def test_files_that_are_always_refused_hold_up_nothing_and_are_kept() -> None:
+    backlog, times = Backlog("0", 0), {}
+    backlog.add([*(change(f"bad{n}") for n in range(100)), change("good")], "1", 0)
+    tries = drain(backlog, lambda key, now: key == "good" and times.setdefault(key, now), 300)
+    assert times["good"] < 15
+    assert (backlog.position, len(backlog.refused), len(backlog.set_aside)) == ("1", 100, 100)
+    assert tries[-1] - tries[-2] == pytest.approx(PAUSE_MAX_S)
+    assert max(drain(backlog, lambda key, now: True, inf)) <= 300 + PAUSE_MAX_S
+    assert len(backlog) == 0
+
+
+def test_a_target_that_is_down_gets_one_try_every_few_seconds() -> None:
+    backlog = Backlog("0", 0)
+    backlog.add([change(str(n)) for n in range(50)], "1", 0)
+    tries = drain(backlog, lambda key, now: False, 1000, is_down=True)
+    assert 1000 / PAUSE_MAX_S <= len(tries) <= 1000 / PAUSE_MAX_S + 10
+    assert (backlog.position, backlog.refused, backlog.set_aside) == ("0", [], [])
+
+
+def test_a_file_that_makes_a_working_target_seem_down_is_set_aside() -> None:
+    backlog = Backlog("0", 0)
+    backlog.add([change("bad"), change("good")], "1", 0)
+    drain(backlog, lambda key, now: key == "good", 10, is_down=True)
+    assert (backlog.position, backlog.set_aside) == ("1", [change("bad")])
+
+
+def refuse_all_but(backlog: Backlog, good: str, size: int, until: float) -> dict[str, list[float]]:
+    """Let a target refuse each other file by name, and return the times of the tries."""
+    now, tries = 0.0, dict[str, list[float]]()
+    while (now := max(now, backlog.due)) < until:
+        if taken := backlog.take(now, 50):
+            for each in taken:
+                tries.setdefault(each.key, []).append(now)
+            backlog.refuse(taken, {each.key: size for each in taken if each.key != good}, now, 9999)
+    return tries
+
+
+def test_thousands_of_refused_files_cause_no_pause_and_are_all_counted() -> None:
+    backlog = Backlog("0", 0)
+    backlog.add([*(change(f"bad{n}") for n in range(2200)), change("good")], "1", 0)
+    assert refuse_all_but(backlog, "good", 0, 2)["good"] == [0.0]
+    assert (backlog.position, len(backlog.refused), backlog.unrefused) == ("1", 2200, 0)
+    assert len(Backlog("1", 0, backlog.set_aside, 2200).refused) == 2200
+
+
+def test_a_large_refused_file_ends_with_one_try_a_week() -> None:
+    backlog, day_s = Backlog("0", 0), 86400
+    backlog.add([change("large")], "1", 0)
+    times = refuse_all_but(backlog, "", 13 * 2**20, 30 * day_s)["large"]
+    assert sum(time < day_s for time in times) == 9
+    assert times[-1] - times[-2] == pytest.approx(7 * day_s)

@@ -1,0 +1,54 @@
+"""The problems of webhooks and mirrors."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from dynamo.ops.problems.rules.cluster_rules import find_problems
+from dynamo.ops.problems.rules.snapshot import Snapshot
+from tests.support.made_up_cluster import made_up_deliveries
+
+NOW = 1_800_000_000
+CURRENT, REFUSING, FAILING, UNSERVED, UNKNOWN = made_up_deliveries(NOW)
+
+
+def found(*deliveries):
+    return find_problems(Snapshot(name="n1", deliveries=deliveries, now=NOW))
+
+
+def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() -> None:
+    (problem,) = found(FAILING, replace(FAILING, bucket="scans", waiting=5))
+    assert (problem.code, problem.severity, problem.about) == (
+        "webhook_fails",
+        "warn",
+        "thumbnails",
+    )
+    assert problem.says == "The webhook thumbnails does not answer, or refuses what is sent."
+    assert problem.means.startswith(
+        "Nothing listens at thumbs.example:9000. More than 1,005 changes of photos and scans wait, "
+        "the oldest for 3 min."
+    )
+
+
+def test_a_mirror_that_was_added_by_its_url_is_called_by_its_host() -> None:
+    (problem,) = found(replace(REFUSING, target="b.example-9001-aa77bc", title="b.example:9001"))
+    assert problem.says == "The mirror b.example:9001 refuses some files."
+
+
+@pytest.mark.parametrize(
+    ("delivery", "codes"),
+    [
+        (CURRENT, []),
+        (UNKNOWN, []),
+        (replace(FAILING, failing_since_ms=(NOW - 2) * 1000), []),
+        (replace(FAILING, refused=1, waiting=1, has_more=False), ["webhook_refuses"]),
+        (UNSERVED, ["webhook_unserved"]),
+        (REFUSING, ["mirror_refuses"]),
+        (replace(REFUSING, refused=0, behind_s=600.0), ["mirror_behind"]),
+        (replace(CURRENT, gap_ms=(NOW - 60) * 1000), ["mirror_gap"]),
+        (replace(CURRENT, gap_ms=(NOW - 90000) * 1000), []),
+    ],
+)
+def test_each_rule_finds_only_its_problem(delivery, codes) -> None:
+    assert [problem.code for problem in found(delivery)] == codes

@@ -1,0 +1,406 @@
+"""Files, versions and uploads that expire, on a cluster in one process."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+from dynamo.errors import DynamoError, QuorumNotMet
+from dynamo.features.lifecycle.expiry import FileExpiry
+from dynamo.features.lifecycle.rules import (
+    ABANDONED_DAYS,
+    LIFECYCLE,
+    Filter,
+    LifecycleRule,
+    encode_rules,
+)
+from dynamo.features.lifecycle.task import Lifecycle
+from dynamo.features.object_lock.rules import LEGAL_HOLD
+from dynamo.features.versioning.rules.file_versions import NULL, record_key
+from dynamo.features.versioning.version_changes import change_notes
+from dynamo.kernel.coordinator.requests import Upload, WriteOrder, WriteResult
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.upload_names import make_upload_id, marker, parts_prefix
+from tests.support.cluster import Body, TestCluster
+from tests.support.versioned_bucket import STRICT, VersionedBucket
+
+DAY_S = 10.0
+
+
+def rule(prefix: str = "", **parts: Any) -> LifecycleRule:
+    return LifecycleRule(id=prefix, is_enabled=True, filter=Filter(prefix=prefix), **parts)
+
+
+class Expiring:
+    """A bucket with lifecycle rules, and the background task of each node."""
+
+    def __init__(
+        self, *rules: LifecycleRule, versioning: str = "Enabled", conflicts: str = "latest"
+    ) -> None:
+        self.cluster = TestCluster(conflicts=conflicts, quorum="strict")
+        self.bucket = VersionedBucket(self.cluster, versioning)
+        texts = {LIFECYCLE: encode_rules(rules)}
+        coordinator = self.cluster.nodes["n1"].coordinator
+        self.cluster.run(coordinator.change_documents("b", lambda _: texts))
+        self.expiries = {
+            name: FileExpiry(node.coordinator, int(DAY_S * 1000), self.cluster.wall_ms)
+            for name, node in self.cluster.nodes.items()
+        }
+        self.tasks = {name: self._task(name) for name in self.cluster.names}
+
+    def _task(self, name: str) -> Lifecycle:
+        node = self.cluster.nodes[name]
+        return Lifecycle(
+            view=node.view,
+            records=node.records,
+            buckets=node.buckets,
+            expiry=self.expiries[name],
+            copies=3,
+            wall_ms=self.cluster.wall_ms,
+            day_ms=self.expiries[name].day_ms,
+        )
+
+    def pass_days(self, days: float) -> None:
+        """Let time pass, and let each node look through the bucket once."""
+        self.cluster.pass_time(days * DAY_S)
+        for name in self.cluster.names:
+            while self.cluster.run(self.tasks[name].step()):
+                pass
+
+    def expire(self, key: str, meanwhile: Callable[[], Awaitable[object]]) -> None:
+        """Apply the rules to a file. Do something else right before the file is changed."""
+        racing: Any = Racing(self.cluster.nodes["n1"].coordinator, meanwhile)
+        expiry = FileExpiry(racing, int(DAY_S * 1000), self.cluster.wall_ms)
+        self.cluster.run(expiry.expire_file("b", key))
+
+    def delete_rules(self, at: str) -> None:
+        """Delete all rules of the bucket through the node `at`."""
+        self.cluster.run(self.deleting_rules(at))
+
+    async def deleting_rules(self, at: str) -> Bucket:
+        coordinator = self.cluster.nodes[at].coordinator
+        return await coordinator.change_documents("b", lambda _: {LIFECYCLE: ""})
+
+    def versions(self) -> list[str]:
+        """Return the file of each version, delete markers with an exclamation mark."""
+        return [v.key + "!" * v.is_delete_marker for v in self.bucket.page().versions]
+
+
+def test_one_node_deletes_each_expired_file() -> None:
+    """It is the first of the file's owners, so the nodes share the work without a leader."""
+    world = Expiring(rule("old/", days=2), versioning="")
+    names = [f"{folder}/{i}" for folder in ("new", "old") for i in range(20)]
+    for name in names:
+        world.bucket.put(name, b"x")
+    world.pass_days(1.5)
+    assert world.bucket.files() == sorted(names)
+    world.pass_days(1)
+    assert world.bucket.files() == sorted(names[:20])
+    assert sum(task.done for task in world.tasks.values()) == 20
+    assert max(task.done for task in world.tasks.values()) < 20
+
+
+def test_another_owner_takes_over_if_the_first_one_is_down() -> None:
+    world = Expiring(rule(days=1), versioning="")
+    world.bucket.put("k", b"x")
+    ring, bucket_id = world.cluster.ring, world.cluster.nodes["n1"].buckets.get("b").bucket_id
+    responsible = ring.ranking(ring.partition(bucket_id, b"k"))[0]
+    world.cluster.cut(responsible)
+    del world.tasks[responsible]
+    world.cluster.pass_time(2 * DAY_S)
+    for task in world.tasks.values():
+        while world.cluster.run(task.step()):
+            pass
+    assert [task.done for task in world.tasks.values()].count(1) == 1
+    other = next(iter(world.tasks))
+    assert world.bucket.content("k", at=other) is None
+
+
+def test_a_version_stays_if_its_file_is_restored_while_the_node_sleeps() -> None:
+    """The node has read that the version is due, and has not yet deleted it."""
+    world = Expiring(rule(noncurrent_days=100))
+    cluster, bucket = world.cluster, world.bucket
+    bucket.put("k", b"x")
+    marker = bucket.delete("k")
+    cluster.pass_time(101 * DAY_S)
+    expiring = cluster.begin(world.expiries["n1"].expire_file("b", "k"))
+    cluster.pass_time(0.001)
+    cluster.nodes["n1"].machine.pause()
+    for other in ("n2", "n3"):
+        cluster.told(other, "n1", "dead")
+    bucket.delete("k", marker, at="n2")
+    cluster.pass_time(60)
+    cluster.nodes["n1"].machine.resume()
+    cluster.wait(expiring)
+    assert bucket.content("k", at="n2") == b"x"
+
+
+def test_a_file_stays_if_its_rule_is_deleted_while_the_node_sleeps() -> None:
+    """The node has read that the file is due, and has not yet hidden it."""
+    world = Expiring(rule(days=1))
+    cluster = world.cluster
+    world.bucket.put("k", b"x")
+    cluster.pass_time(2 * DAY_S)
+    expiring = cluster.begin(world.expiries["n1"].expire_file("b", "k"))
+    cluster.pass_time(0.001)
+    cluster.nodes["n1"].machine.pause()
+    for other in ("n2", "n3"):
+        cluster.told(other, "n1", "dead")
+    world.delete_rules(at="n2")
+    cluster.pass_time(60)
+    cluster.nodes["n1"].machine.resume()
+    cluster.wait(expiring)
+    assert world.bucket.content("k", at="n2") == b"x"
+
+
+def test_the_other_versions_stay_if_the_rule_is_deleted_while_the_first_one_goes() -> None:
+    world = Expiring(rule(noncurrent_days=1))
+    for _ in range(5):
+        world.bucket.put("k", b"x")
+    world.cluster.pass_time(2 * DAY_S)
+    world.expire("k", lambda: world.deleting_rules("n2"))
+    assert world.versions() == ["k"] * 4
+
+
+def test_an_upload_stays_if_its_rule_was_deleted_while_the_node_slept() -> None:
+    world = Expiring(rule(abort_days=1))
+    cluster = world.cluster
+    name = marker("k", make_upload_id(cluster.wall_ms(), "0" * 32))
+    first, other, _ = cluster.ranking(name)
+    cluster.run(
+        cluster.nodes[first].coordinator.put("b", name, Upload(body=Body(b"")), options=STRICT)
+    )
+    cluster.cut(first)
+    world.delete_rules(at=other)
+    cluster.heal(first)
+    cluster.nodes[first].view.has_slept = True
+    world.pass_days(2)
+    assert cluster.live(other, name)
+
+
+def test_an_upload_stays_if_its_rule_is_deleted_during_a_look_through_the_bucket() -> None:
+    world = Expiring(rule(abort_days=1))
+    cluster, coordinator = world.cluster, world.cluster.nodes["n1"].coordinator
+    for number in range(300):
+        world.bucket.put(f"a{number}", b"x")
+    part = f"{parts_prefix('z', make_upload_id(cluster.wall_ms(), '0' * 32))}00001"
+    cluster.run(coordinator.put("b", part, Upload(body=Body(b"x")), options=STRICT))
+    cluster.pass_time(0.9 * DAY_S)
+    for task in world.tasks.values():
+        cluster.run(task.step())  # This looks at the first records only.
+    world.delete_rules(at="n1")
+    world.pass_days(0.6)
+    assert cluster.live("n2", part)
+
+
+def test_an_expired_version_is_hidden_once_although_two_nodes_act() -> None:
+    world = Expiring(rule(days=1))
+    world.bucket.put("k", b"x")
+    world.cluster.pass_time(2 * DAY_S)
+    for each in [
+        world.cluster.begin(world.expiries[name].expire_file("b", "k")) for name in ("n1", "n2")
+    ]:
+        world.cluster.wait(each)
+    assert world.versions() == ["k!", "k"]
+
+
+def test_old_versions_and_the_last_delete_marker_go() -> None:
+    world = Expiring(rule(noncurrent_days=1), rule(removes_markers=True))
+    for _ in range(3):
+        world.bucket.put("k", b"x")
+    world.pass_days(2)
+    assert world.versions() == ["k"]
+    world.bucket.delete("k")
+    world.pass_days(2)
+    world.pass_days(1)
+    assert world.versions() == []
+
+
+def test_every_bucket_gets_its_turn() -> None:
+    """There may be so many buckets that the first is due again before the last was looked at."""
+    world = Expiring(rule(days=1), versioning="")
+    coordinator = world.cluster.nodes["n1"].coordinator
+    world.cluster.run(coordinator.create_bucket("other", BucketProperties()))
+    world.bucket.switch("Enabled")  # The changed bucket is now the last one in the table.
+    world.bucket.put("k", b"x")
+    for _ in range(2):
+        world.cluster.pass_time(2 * DAY_S)
+        for task in world.tasks.values():
+            world.cluster.run(task.step())
+    assert world.versions() == ["k!", "k"]
+
+
+class Racing:
+    """A coordinator or its writer. A client does something right before the writer writes."""
+
+    def __init__(self, real: Any, act: Callable[[], Awaitable[object]]) -> None:
+        self._real, self._act = real, act
+
+    @property
+    def writer(self) -> Racing:
+        return Racing(self._real.writer, self._act)
+
+    async def write(self, order: WriteOrder) -> WriteResult:
+        await self._act()
+        return await self._real.write(order)  # type: ignore[no-any-return]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+
+def test_a_file_that_is_written_while_it_expires_stays() -> None:
+    """This holds for each state of versioning, and in buckets with siblings."""
+    for conflicts, versioning in itertools.product(
+        ("latest", "siblings"), ("", "Enabled", "Suspended")
+    ):
+        world = Expiring(rule(days=1), versioning="", conflicts=conflicts)
+        world.bucket.put("k", b"old")
+        world.bucket.switch(versioning)
+        world.cluster.pass_time(2 * DAY_S)
+        world.expire("k", partial(world.bucket.putting, "k", b"new", "n2"))
+        for at in world.cluster.names:
+            assert world.bucket.content("k", at=at) == b"new", (conflicts, versioning)
+
+
+@pytest.mark.parametrize("is_null", [False, True])
+def test_a_version_that_is_locked_while_it_expires_stays(is_null: bool) -> None:
+    """This holds for versions from before versioning was enabled, too."""
+    world = Expiring(rule(noncurrent_days=1), versioning="" if is_null else "Enabled")
+    cluster, bucket = world.cluster, world.bucket
+    old = bucket.put("k", b"old") or NULL
+    bucket.switch("Enabled")
+    bucket.put("k", b"new")
+    cluster.pass_time(2 * DAY_S)
+
+    def lock() -> Awaitable[str]:
+        coordinator, texts = cluster.nodes["n2"].coordinator, {LEGAL_HOLD: "ON"}
+        return change_notes(coordinator, "b", "k", lambda _: texts, options=STRICT, version_id=old)
+
+    world.expire("k", lock)
+    for at in cluster.names:
+        assert bucket.content("k", old, at=at) == b"old"
+
+
+def test_suspended_versioning_puts_the_marker_in_the_place_of_the_version_null() -> None:
+    for conflicts in ("latest", "siblings"):
+        world = Expiring(rule(days=1), versioning="Suspended", conflicts=conflicts)
+        assert world.bucket.put("k", b"x") == NULL
+        world.bucket.put("old", b"null")
+        world.bucket.switch("Enabled")
+        kept = world.bucket.put("old", b"kept")
+        world.bucket.switch("Suspended")
+        world.pass_days(2)
+        found = [(v.key, v.id, v.is_delete_marker) for v in world.bucket.page().versions]
+        assert found == [("k", NULL, True), ("old", NULL, True), ("old", kept, False)], conflicts
+
+
+def test_abandoned_uploads_go_with_their_parts() -> None:
+    """They do after some time even without a rule."""
+    for rules, days in (((rule("k", abort_days=1),), 2), ((), ABANDONED_DAYS + 1)):
+        world = Expiring(*rules)
+        coordinator = world.cluster.nodes["n1"].coordinator
+        upload_id = make_upload_id(world.cluster.wall_ms(), "0" * 32)
+        names = [marker("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
+        for name in names:
+            upload = Upload(body=Body(b"x" * 70_000))
+            world.cluster.run(coordinator.put("b", name, upload, options=STRICT))
+        world.pass_days(0.5)
+        assert all(world.cluster.nodes["n2"].held(name).siblings() for name in names)
+        world.pass_days(days)
+        for node in world.cluster.nodes.values():
+            assert not any(node.held(name).siblings() for name in names)
+
+
+@pytest.mark.parametrize("has_rules", [False, True])
+def test_an_abandoned_upload_goes_though_its_records_are_corrupt_everywhere(
+    has_rules: bool,
+) -> None:
+    """No client can find it any more."""
+    world = Expiring(*([rule("k", abort_days=1)] if has_rules else []))
+    nodes = world.cluster.nodes.values()
+    upload_id = make_upload_id(world.cluster.wall_ms(), "0" * 32)
+    names = [marker("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
+    for name in names:
+        put = world.cluster.nodes["n1"].coordinator.put
+        world.cluster.run(put("b", name, Upload(body=Body(b"x")), options=STRICT))
+    world.cluster.pass_time(1)
+    for node in nodes:
+        for name in names:
+            node.damage(name)
+    for _ in range(2):
+        world.pass_days(ABANDONED_DAYS + 1)
+        world.cluster.mend()  # The look has reported the records. Now they are unrecoverable.
+    assert all(node.owned(name).is_tombstone() for node in nodes for name in names)
+
+
+def test_a_file_stays_if_its_delete_marker_goes_while_its_versions_expire() -> None:
+    """The newest version that is left becomes the present one."""
+    world = Expiring(rule(noncurrent_days=1))
+    for i in range(60):
+        world.bucket.put("k", b"%d" % i)
+    marker = world.bucket.delete("k")
+    world.cluster.pass_time(2 * DAY_S)
+    expiring = world.cluster.begin(world.expiries["n1"].expire_file("b", "k"))
+    world.cluster.pass_time(0.02)
+    world.bucket.delete("k", marker)
+    world.cluster.wait(expiring)
+    assert world.bucket.content("k") is not None
+
+
+def test_a_file_that_is_corrupt_everywhere_does_not_keep_the_others_from_expiring() -> None:
+    world = Expiring(rule(days=1), versioning="")
+    cluster, names = world.cluster, [f"k{number}" for number in range(12)]
+    for name in names:
+        world.bucket.put(name, b"x")
+    cluster.pass_time(1)
+    for node in cluster.nodes.values():
+        node.damage("k3")
+    cluster.pass_time(2 * DAY_S)
+    for task in world.tasks.values():
+        for _ in range(9):
+            with suppress(DynamoError):  # The runner tries again, too.
+                cluster.run(task.step())
+    names.remove("k3")
+    assert [name for name in names if world.bucket.content(name) is not None] == []
+
+
+def test_a_version_that_nobody_can_read_does_not_keep_the_others_from_expiring() -> None:
+    world = Expiring(rule(noncurrent_days=1, removes_markers=True))
+    ids = {key: [world.bucket.put(key, b"x") for _ in range(3)] for key in ("kept", "gone")}
+    world.bucket.delete("gone")
+    for key, (_, damaged, _) in ids.items():
+        for node in world.cluster.nodes.values():
+            node.damage(record_key(key, damaged))
+    world.pass_days(2)
+    # Without the delete marker, the file "gone" would be there again once its version is readable.
+    assert world.versions() == ["gone!", "gone", "kept", "kept"]
+    assert world.bucket.content("kept", ids["kept"][2]) == b"x"
+
+
+def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> None:
+    """Its other owners are down. The files behind it have other owners."""
+    world = Expiring(rule(days=1), versioning="")
+    task, tried = world.tasks["n1"], list[str]()
+
+    class Unreadable:
+        async def expire_file(self, bucket: str, key: str) -> None:
+            tried.append(key)
+            raise QuorumNotMet("read", 1, 2)
+
+        async def abandon_upload(
+            self, bucket: str, key: str, upload_id: str, begun_ms: int
+        ) -> None: ...
+
+    task.expiry = Unreadable()
+    for number in range(12):
+        world.bucket.put(f"k{number}", b"x")
+    world.cluster.pass_time(2 * DAY_S)
+    for _ in range(9):
+        with suppress(DynamoError):
+            world.cluster.run(task.step())
+    assert len(tried) > 1

@@ -1,0 +1,205 @@
+"""Lifecycle rules, compared with their description in the AWS documentation."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.features.lifecycle.rules import (
+    ABANDONED_DAYS,
+    DAY_MS,
+    FileReview,
+    Filter,
+    LifecycleRule,
+    abandonment_of,
+    decode_rules,
+    encode_rules,
+    end_of,
+    expiry_of,
+    is_given_up,
+)
+from dynamo.features.versioning.rules.file_versions import DELETE_MARKER, FileVersion
+from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.record import UNREADABLE, Version
+
+DAY = 1000
+"""Length of a day in these tests, in milliseconds."""
+
+
+def version(written_ms: int, *, size: int = 1, is_marker: bool = False, **notes: str) -> Version:
+    named = {name.replace("_", "-"): text for name, text in notes.items()}
+    meta = {DELETE_MARKER: ""} if is_marker else {}
+    stamp = written_ms << LOGICAL_BITS
+    return Version("a", 1, stamp, b"w", size, "e", meta=meta, notes=make_documents(named))
+
+
+def files(*versions: Version) -> list[FileVersion]:
+    """Return versions of the file "k", the first of which is the newest."""
+    return [
+        FileVersion("k", f"{place}", each.stamp, each, place == 0)
+        for place, each in enumerate(versions)
+    ]
+
+
+def rule(**parts: Any) -> LifecycleRule:
+    return LifecycleRule(
+        id="r", is_enabled=True, filter=parts.pop("filter", Filter(prefix="")), **parts
+    )
+
+
+def review(
+    rules: list[LifecycleRule], now_ms: int, *versions: Version, versioning: Any = "Enabled"
+) -> Any:
+    """Return what happens to each version, and if the only one, a delete marker, is removed."""
+    found = FileReview(rules, versioning, now_ms, DAY)
+    return [found.review(each) for each in files(*versions)], found.finish() is not None
+
+
+def test_a_current_version_expires_after_some_days() -> None:
+    """It is hidden if the bucket keeps versions, and else deleted."""
+    rules = [rule(days=2)]
+    assert review(rules, 1999, version(0)) == ([None], False)
+    assert review(rules, 2000, version(0)) == (["hide"], False)
+    assert review(rules, 2000, version(0), versioning="") == (["delete"], False)
+    assert review([rule(date_ms=500)], 500, version(400)) == (["hide"], False)
+    assert review([rule(days=1), rule(days=9)], 1000, version(0)) == (["hide"], False)
+
+
+def test_old_versions_expire_some_days_after_they_were_replaced() -> None:
+    rules = [rule(noncurrent_days=2)]
+    versions = version(5000), version(3000), version(100)
+    assert review(rules, 6999, *versions)[0] == [None, None, "delete"]
+    assert review(rules, 7000, *versions)[0] == [None, "delete", "delete"]
+
+
+def test_some_old_versions_are_kept_however_old() -> None:
+    versions = [version(9 - i) for i in range(5)]
+    kept = rule(noncurrent_days=1, noncurrent_kept=2)
+    assert review([kept], 10**6, *versions)[0] == [None, None, None, "delete", "delete"]
+
+
+def test_a_stored_rule_that_names_no_days_deletes_no_old_versions() -> None:
+    versions = [version(9 - i) for i in range(5)]
+    assert review([rule(noncurrent_kept=3)], 10**6, *versions)[0] == [None] * 5
+
+
+def test_a_delete_marker_goes_when_it_hides_nothing_any_more() -> None:
+    marker = version(100, is_marker=True)
+    assert review([rule(removes_markers=True)], 101, marker) == ([None], True)
+    assert review([rule(removes_markers=True)], 101, marker, version(50)) == ([None, None], False)
+    assert review([rule(days=1)], 1099, marker) == ([None], False)
+    assert review([rule(days=1)], 1100, marker) == ([None], True)
+    assert review([rule(noncurrent_days=1)], 9000, marker) == ([None], False)
+
+
+@pytest.mark.parametrize(("versioning", "done"), [("Enabled", "hide"), ("Suspended", None)])
+def test_a_delete_marker_never_replaces_a_version_that_nobody_can_read(
+    versioning: Any, done: str | None
+) -> None:
+    """While versioning is suspended, a new marker takes the place of the version `null`."""
+    versions = (*UNREADABLE.versions, version(0))
+    assert review([rule(days=1)], 9 * DAY, *versions, versioning=versioning)[0] == [None, done]
+
+
+def test_locked_versions_stay() -> None:
+    held = version(0, legal_hold="ON")
+    assert review([rule(noncurrent_days=1)], 10**6, version(5), held)[0] == [None, None]
+    assert review([rule(days=1)], 10**6, held) == (["hide"], False)
+
+
+@pytest.mark.parametrize(
+    ("chosen", "matches"),
+    [
+        (Filter(prefix="k"), True),
+        (Filter(prefix="x"), False),
+        (Filter(tags=(("a", "1"),)), True),
+        (Filter(tags=(("a", "1"), ("b", "3"))), False),
+        (Filter(larger_than=9, smaller_than=11), True),
+        (Filter(larger_than=10), False),
+        (Filter(smaller_than=10), False),
+        (Filter(), True),
+    ],
+)
+def test_a_filter_chooses_files(chosen: Filter, matches: bool) -> None:
+    file = version(0, size=10, tags="a=1&b=2")
+    assert (review([rule(days=1, filter=chosen)], 5000, file)[0] == ["hide"]) == matches
+
+
+def test_a_disabled_rule_does_nothing() -> None:
+    off = LifecycleRule(id="r", is_enabled=False, filter=Filter(prefix=""), days=1, abort_days=1)
+    assert review([off], 10**6, version(0)) == ([None], False)
+    assert not is_given_up([off], "k", 0, 10 * DAY, DAY)
+
+
+def test_an_upload_is_given_up_some_days_after_it_began() -> None:
+    rules = [rule(abort_days=2, filter=Filter(prefix="k"))]
+    assert [is_given_up(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
+    assert not is_given_up(rules, "x", 500, 10 * DAY, DAY)
+    assert abandonment_of(rules, "k", 500, DAY) == (2500, rules[0].id)
+
+
+def test_a_rule_can_keep_an_upload_longer_than_usual() -> None:
+    rules = [rule(abort_days=2 * ABANDONED_DAYS, filter=Filter(prefix="k"))]
+    assert is_given_up(rules, "x", 0, ABANDONED_DAYS * DAY, DAY)
+    assert not is_given_up(rules, "k", 0, 2 * ABANDONED_DAYS * DAY - 1, DAY)
+    assert is_given_up(rules, "k", 0, 2 * ABANDONED_DAYS * DAY, DAY)
+
+
+def test_real_days_end_at_midnight() -> None:
+    """So the date in the header is always in the future when an object is written."""
+    assert end_of(DAY_MS + 5, 1) == 3 * DAY_MS
+    assert end_of(0, 1) == 2 * DAY_MS
+    first = expiry_of([rule(days=3), rule(date_ms=10 * DAY_MS)], "k", version(5))
+    assert first == (4 * DAY_MS, "r")
+
+
+@given(
+    st.lists(
+        st.builds(
+            LifecycleRule,
+            id=st.text(max_size=3),
+            is_enabled=st.booleans(),
+            filter=st.builds(
+                Filter,
+                prefix=st.none() | st.text(max_size=2),
+                tags=st.lists(st.tuples(st.text(max_size=2), st.text(max_size=2)), max_size=2).map(
+                    tuple
+                ),
+                larger_than=st.none() | st.integers(0, 9),
+                form=st.sampled_from(["", "Filter", "And"]),
+            ),
+            days=st.none() | st.integers(1, 9),
+            removes_markers=st.none() | st.booleans(),
+        ),
+        max_size=3,
+    )
+)
+def test_stored_rules_are_read_back(rules: list[LifecycleRule]) -> None:
+    assert decode_rules(encode_rules(rules)) == tuple(rules)
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, 20), st.booleans()), min_size=1, max_size=8),
+    st.integers(0, 40),
+    st.integers(1, 5),
+    st.integers(0, 4),
+)
+def test_a_second_review_after_the_deletes_finds_nothing_new(
+    history: list[tuple[int, bool]], now: int, days: int, kept: int
+) -> None:
+    """Several nodes may apply the rules, one after another."""
+    times = sorted((time * DAY for time, _ in history), reverse=True)
+    versions = [
+        version(time, is_marker=is_marker)
+        for time, (_, is_marker) in zip(times, history, strict=True)
+    ]
+    rules = [rule(noncurrent_days=days, noncurrent_kept=kept or None)]
+    actions, _ = review(rules, now * DAY, *versions)
+    left = [each for each, action in zip(versions, actions, strict=True) if action is None]
+    assert review(rules, now * DAY, *left)[0] == [None] * len(left)
+    assert len(left) >= min(len(versions), kept + 1)
+    assert left[0] is versions[0]

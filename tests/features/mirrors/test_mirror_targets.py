@@ -1,0 +1,145 @@
+"""Mirrors to stores with the habits of MinIO, Garage or SeaweedFS."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import quote
+
+import pytest
+
+from dynamo.features.mirrors import copier
+from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket, StoreRefused
+from tests.support.sites import make_sites, settle
+
+
+@pytest.fixture
+def sites(monkeypatch):
+    """Two clusters, of which the first takes the second for a store of another kind."""
+    monkeypatch.setattr(copier, "RESOURCE", "unknown")
+    return make_sites(1, 1)
+
+
+@pytest.fixture
+def habit(monkeypatch):
+    """Return a decorator for a function that stands in for `RemoteBucket.ask`."""
+    ask = RemoteBucket.ask
+
+    def use(changed):
+        def asking(target, method, key="", query={}, **more):  # noqa: B006
+            return changed(ask.__get__(target), method, key, query, more)
+
+        monkeypatch.setattr(RemoteBucket, "ask", asking)
+
+    return use
+
+
+def refused(site):
+    site.cluster.pass_time(30)
+    (state,) = site.deliveries()
+    return sorted(state["refused_keys"]), state["last_error"]
+
+
+@pytest.mark.parametrize("odd", ["/a/b", "a//b", "a\\b"])
+def test_a_name_that_the_store_would_change_harms_no_other_copy(sites, habit, odd):
+    here, there = sites
+
+    @habit
+    def clean_names(ask, method, key, query, more):
+        return ask(method, re.sub(r"[/\\]+", "/", key).lstrip("/"), query, **more)
+
+    here.put("a/b", b"plain")
+    here.mirror_to(there)
+    settle(here)
+    here.put(odd, b"odd")
+    assert refused(here) == (
+        [odd],
+        "The other store would call the file 'a/b', which may be another file.",
+    )
+    here.ask("DELETE", f"/box/{quote(odd)}")
+    settle(here)
+    assert there.get("a/b").body == b"plain"
+    assert there.ask("GET", "/box?uploads").texts("Upload/Key") == []
+
+
+@pytest.mark.parametrize("odd", ["./a", "a" * 256], ids=["dot", "long"])
+def test_a_name_that_the_store_refuses_is_forgotten_with_its_file(sites, habit, odd):
+    here, there = sites
+
+    @habit
+    async def refuse_name(ask, method, key, query, more):
+        if key != odd:
+            return await ask(method, key, query, **more)
+        answer = (await ask("GET", "missing", accept=(404,)))._replace(status=400)
+        if 400 in more.get("accept", ()):
+            return answer
+        raise StoreRefused(answer)
+
+    here.put(odd)
+    here.mirror_to(there)
+    assert "does not take" in refused(here)[1]
+    here.ask("DELETE", f"/box/{odd}")
+    settle(here)
+
+
+def test_odd_names_arrive_in_a_store_that_keeps_them(sites):
+    here, there = sites
+    for key in ("/a", "a//b", "a\\b", "./a", "a" * 256, "folder/"):
+        here.put(key)
+    here.mirror_to(there)
+    settle(here)
+    assert there.history() == here.history()
+
+
+def test_an_encrypted_file_is_not_sent_to_a_store_that_would_not_encrypt_it(sites, habit):
+    here, there = sites
+
+    @habit
+    def ignore_encryption(ask, method, key, query, more):
+        headers = {k: v for k, v in more.pop("headers", {}).items() if b"encryption" not in k}
+        return ask(method, key, query, headers=headers, **more)
+
+    here.put("secret", x_amz_server_side_encryption="AES256")
+    here.mirror_to(there)
+    keys, why = refused(here)
+    assert (keys, "would not encrypt" in why) == (["secret"], True)
+    assert there.history() == []
+
+
+@pytest.mark.parametrize(
+    ("key", "listed"), [("a/b", b"<Key>z</Key>"), ("a\x01", "<Key>a\ufffd</Key>".encode())]
+)
+def test_versions_that_the_store_lists_wrongly_are_added_once(sites, habit, key, listed):
+    here, there = sites
+
+    @habit
+    async def list_wrongly(ask, method, name, query, more):
+        answer = await ask(method, name, query, **more)
+        return answer._replace(body=re.sub(rb"<Key>.*?</Key>", listed, answer.body))
+
+    here.keep_versions()
+    for body in (b"1", b"2"):
+        here.put(key, body)
+    here.mirror_to(there)
+    settle(here)
+    assert len(there.ask("GET", "/box?versions&encoding-type=url").texts("Version/Key")) == 2
+    assert there.get(key).body == b"2"
+
+
+def test_a_folder_arrives_and_goes_in_a_store_that_answers_for_all_folders(sites, habit):
+    here, there = sites
+
+    @habit
+    def answer_for_folders(ask, method, key, query, more):
+        is_about_folder = method == "HEAD" or any(b"match" in n for n in more.get("headers", ()))
+        return ask(method, "dir/file" if key == "dir/" and is_about_folder else key, query, **more)
+
+    here.put("dir/file", b"")
+    mirror = here.mirror_to(there)
+    settle(here)
+    here.put("dir/", b"")
+    settle(here)
+    assert there.history() == here.history()
+    here.ask("DELETE", "/box/dir/")
+    settle(here)
+    assert there.history() == [("dir/file", "null")]
+    assert here.verify(mirror) == {}

@@ -1,0 +1,61 @@
+"""Tests of how keys, regions and headers are spelled for other stores."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.features.deliveries.rules.addresses import parse_url
+from dynamo.features.mirrors.other_store.header_text import (
+    is_plain,
+    is_same_text,
+    read_text,
+    spell_plainly,
+)
+from dynamo.features.mirrors.other_store.signing import guess_region
+from dynamo.text.keys import read_store_key
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"Version": 1, "AccessKeyId": "a.b", "SecretAccessKey": "c", "SessionToken": "d"}',
+        '{"Credentials": {"AccessKeyId": "a.b", "SecretAccessKey": "c", "SessionToken": "d"}}',
+        '{"result": {"accessKeyId": "a.b", "secretAccessKey": "c", "sessionToken": "d"}}',
+    ],
+)
+def test_a_temporary_key_is_read_as_stores_hand_it_out(text):
+    assert read_store_key(text) == ("a.b", "c", "d")
+
+
+@pytest.mark.parametrize("text", ["{", '{"AccessKeyId": "a", "SecretAccessKey": 1}'])
+def test_json_without_a_key_is_refused(text):
+    with pytest.raises(ValueError, match="give JSON with AccessKeyId"):
+        read_store_key(text)
+
+
+@pytest.mark.parametrize(
+    ("host", "region"),
+    [
+        ("s3.eu-west-1.amazonaws.com", "eu-west-1"),
+        ("s3-fips.dualstack.us-gov-east-1.amazonaws.com", "us-gov-east-1"),
+        ("bucket.vpce-1a.s3.ap-south-1.vpce.amazonaws.com", "ap-south-1"),
+        ("s3.eu-central-003.backblazeb2.com", "eu-central-003"),
+        ("s3.amazonaws.com", "us-east-1"),
+        ("s3.eu-west-1.example.com", "us-east-1"),
+    ],
+)
+def test_the_region_is_read_from_the_host_unless_one_is_given(host, region):
+    url = parse_url(f"https://{host}")
+    assert (guess_region(url, "us-east-1"), guess_region(url, "own")) == (region, "own")
+
+
+@given(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0"), max_size=80))
+def test_any_header_has_a_plain_spelling_and_metadata_is_read_back(text):
+    value = text.encode()
+    for name in (b"content-disposition", b"x-amz-meta-a"):
+        plain = spell_plainly(name, value)
+        assert is_plain(plain)
+        assert is_same_text(name, value, plain)
+    assert "=?" in text or read_text(b"x-amz-meta-a", plain) == text

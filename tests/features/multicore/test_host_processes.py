@@ -1,0 +1,197 @@
+"""The members of a host join, leave and vote together."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dynamo.kernel.hosts import host_of, member_name
+from dynamo.kernel.membership.layout.host_processes import GATHER_S
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.storage.state.store_format import BARRIER, USUAL, format_of
+from dynamo.kernel.wire.protocol import (
+    CONDITIONAL_WRITES,
+    FORWARDED_WRITES,
+    HOSTS_AND_FEEDS,
+    SPEAKS,
+)
+from tests.support.cluster import GossipCluster
+from tests.support.cluster_node import TestNode
+from tests.support.rings import ask, changes, settle, watched
+
+OLDER = (FORWARDED_WRITES, CONDITIONAL_WRITES)
+
+
+def start(
+    cluster: GossipCluster, host: str, count: int, running: int = 0, seed: str = "n1", **more: Any
+) -> list[TestNode]:
+    """Start a host that is configured for `count` processes, or only so many `running` ones."""
+    return [
+        cluster.start(
+            member_name(host, i), host if i else seed, **{"node": {"processes": count}, **more}
+        )
+        for i in range(running or count)
+    ]
+
+
+def names(**counts: int) -> list[str]:
+    return [member_name(host, index) for host, count in counts.items() for index in range(count)]
+
+
+def formed(**counts: int) -> GossipCluster:
+    cluster = GossipCluster(1)
+    for host, count in counts.items():
+        start(cluster, host, count)
+    settle(cluster, *names(**counts))
+    return cluster
+
+
+def kill(cluster: GossipCluster, host: str) -> None:
+    for node in cluster.up:
+        if host_of(node.name) == host:
+            node.kill()
+    cluster.pass_time(6)
+
+
+def test_hosts_found_a_cluster_together_and_one_joins_in_one_change() -> None:
+    cluster = formed(n1=3, n2=2)
+    assert cluster.nodes["n1"].view.layout.version == 1
+    start(cluster, "n3", 3)
+    settle(cluster, *names(n1=3, n2=2, n3=3))
+    assert cluster.nodes["n1"].view.layout.version == 4
+
+
+def test_the_processes_of_a_host_do_not_take_each_other_for_the_cluster() -> None:
+    cluster = GossipCluster(1)
+    first, second = start(cluster, "n2", 2)
+    cluster.pass_time(2 * GATHER_S)
+    assert (first.view.layout.version, first.actor, second.actor) == (0, "", "")
+    assert second.view.why_not_joined().startswith("This process waits until n2 has found")
+
+
+def test_a_process_that_does_not_come_delays_its_host_only_for_a_while() -> None:
+    cluster = formed(n1=1)
+    first, _ = start(cluster, "n2", 3, running=2)
+    settle(cluster, *names(n1=1, n2=2), seconds=GATHER_S + 10)
+    cluster.pass_time(GATHER_S)
+    assert first.view.why_fewer_processes() == (
+        "n2 uses 2 of its 3 processes, because n2/3 is not ready. The log of n2 says why."
+    )
+    cluster.start("n2/3", "n2", node={"processes": 3})
+    settle(cluster, *names(n1=1, n2=3))
+    assert first.view.why_fewer_processes() == ""
+
+
+def test_processes_above_the_count_leave_and_can_come_again_with_empty_disks() -> None:
+    cluster = formed(n1=3, n2=1)
+    _, *surplus = start(cluster, "n1", 1, running=3)
+    settle(cluster, "n1", "n2")
+    assert all(node.layout_store.out and node.view.has_handed_over for node in surplus)
+    start(cluster, "n1", 3, running=1)
+    for node in surplus:
+        cluster.start(node.name, "n1", wipe=True, node={"processes": 3})
+    settle(cluster, *names(n1=3, n2=1))
+
+
+def test_a_process_above_the_count_that_no_ring_has_ends() -> None:
+    cluster = formed(n1=1)
+    surplus = cluster.start("n1/2", "n1")
+    cluster.pass_time(GATHER_S + 1)
+    assert surplus.view.has_handed_over
+    assert cluster.nodes["n1"].view.layout.version == 1
+
+
+def test_a_new_zone_and_weight_are_one_change_for_all_processes() -> None:
+    cluster = formed(n1=1, n2=2)
+    first, _ = start(cluster, "n2", 2, node={"processes": 2, "zone": "b", "weight": 2.0})
+    cluster.until(lambda: first.view.layout.version == 4, "the change is through")
+    assert [(m.zone, m.weight) for m in first.view.layout.members[1:]] == [("b", 2.0)] * 2
+
+
+def test_any_process_lets_its_host_leave_or_stay() -> None:
+    cluster = formed(n1=1, n2=2, n3=3)
+    cluster.nodes["n1"].syncs = False
+    begun = ask(cluster, changes(cluster.nodes["n3/2"]).leave())
+    assert [m.name for m in begun.next_members] == names(n1=1, n2=2)
+    ask(cluster, changes(cluster.nodes["n3/2"]).cancel_leave())
+    cluster.nodes["n1"].syncs = True
+    settle(cluster, *names(n1=1, n2=2, n3=3))
+    ask(cluster, changes(cluster.nodes["n3/3"]).leave())
+    settle(cluster, *names(n1=1, n2=2))
+    assert all(cluster.nodes[name].layout_store.out for name in names(n3=3))
+
+
+def test_two_small_hosts_go_on_without_a_large_one() -> None:
+    cluster = formed(n1=1, n2=1, n3=5)
+    kill(cluster, "n3")
+    n1 = cluster.nodes["n1"]
+    made = cluster.run(n1.coordinator.buckets.make("b", BucketProperties(), change=False))
+    n1.coordinator.preferences.preference_list(made.bucket.bucket_id, b"k", 3, False)
+    assert not n1.coordinator.preferences.is_isolated
+    assert ask(cluster, changes(n1).remove("n3")).removed == tuple(names(n3=5))
+    settle(cluster, "n1", "n2")
+
+
+def test_the_clock_of_a_large_host_does_not_outvote_the_others() -> None:
+    cluster = formed(n1=1, n2=1, n3=4)
+    for name in names(n3=4):
+        cluster.nodes[name].identity.wall_clock = lambda: cluster.wall() + 3600
+    n1 = cluster.nodes["n1"]
+    cluster.run(n1.view.refresh())
+    assert n1._agreed_clock() == pytest.approx(cluster.wall(), abs=1)
+
+
+def test_one_of_two_hosts_removes_the_other() -> None:
+    with watched():
+        cluster = formed(n1=2, n2=2)
+        kill(cluster, "n1")
+        ask(cluster, changes(cluster.nodes["n2/2"]).remove("n1"))
+        settle(cluster, *names(n2=2))
+
+
+def test_an_empty_host_with_fewer_processes_replaces_a_dead_one() -> None:
+    cluster = formed(n1=1, n2=1, n3=3)
+    kill(cluster, "n3")
+    start(cluster, "n3", 2, running=3, wipe=True)
+    cluster.until(lambda: cluster.nodes["n3/3"].layout_store.out, "the third process has left")
+    settle(cluster, *names(n1=1, n2=1, n3=2))
+
+
+def test_the_first_process_of_a_host_alone_finds_its_ring_again_with_an_empty_disk() -> None:
+    with watched() as ledger:
+        cluster = formed(n1=2)
+        start(cluster, "n1", 2, running=1, wipe=True)
+        settle(cluster, *names(n1=2))
+    assert len(ledger.births()) == 1
+
+
+def test_further_processes_stay_unseen_until_all_members_run_this_release() -> None:
+    cluster = GossipCluster(1)
+    n1, _ = cluster.form("n1", "n2", speaks=OLDER)
+    n2, _ = start(cluster, "n2", 2)
+    cluster.pass_time(2 * GATHER_S)
+    assert n2.view.joined
+    assert set(n1.liveness()) == {"n2"}
+    assert n2.view.why_fewer_processes() == (
+        "n2 uses 1 of its 2 processes until all members run this release. Upgrade n1."
+    )
+    cluster.start("n1", "n2")
+    settle(cluster, *names(n1=1, n2=2))
+
+
+def test_an_earlier_release_is_refused_only_while_a_host_has_several_members() -> None:
+    cluster = formed(n1=2, n2=1)
+    older = cluster.start("n3", "n1", speaks=OLDER)
+    cluster.pass_time(10)
+    n2 = cluster.nodes["n2"]
+    assert not older.view.joined
+    assert n2.view.protocol.is_refused("n3")
+    assert n2.describe().speaks == (HOSTS_AND_FEEDS, SPEAKS[1])
+    assert n2.engine.view().get("meta", BARRIER) is not None
+    assert format_of(n2.engine.view()) == USUAL
+
+    start(cluster, "n1", 1, running=2)
+    settle(cluster, "n1", "n2", "n3")
+    assert n2.engine.view().get("meta", BARRIER) is None
+    assert n2.view.protocol.oldest == FORWARDED_WRITES

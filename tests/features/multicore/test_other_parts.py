@@ -1,0 +1,69 @@
+"""A host without others refuses to start if the directory of one of its processes is absent."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from dynamo.config import Config
+from dynamo.errors import DynamoError
+from dynamo.features.multicore.member_settings import member_config
+from dynamo.features.multicore.other_parts import OTHER_PARTS, write_note
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.ring.ring import RingMember
+from dynamo.node.directory_opening import open_directory
+from tests.node.test_directory_opening import config_of
+from tests.support.disk import now
+
+
+def start(config: Config) -> None:
+    disk = open_directory(config, Mock(seconds=lambda: 0.0))
+    disk.engine.close()
+    now(disk.stop())
+
+
+def note_ring(processes: list[Config], *names: str) -> None:
+    for config in processes:
+        write_note(config, Layout(1, 1, tuple(map(RingMember, names))))
+
+
+def unmount(config: Config) -> None:
+    for part in ("store", "chunks"):
+        shutil.rmtree(config.node.data_dir / part)
+    (config.node.data_dir / OTHER_PARTS).unlink(missing_ok=True)
+
+
+@pytest.fixture
+def processes(tmp_path: Path) -> list[Config]:
+    configs = [member_config(config_of(tmp_path / "n1", "n1"), index) for index in (0, 1)]
+    for config in configs:
+        start(config)
+    note_ring(configs, "n1", "n1/2")
+    return configs
+
+
+@pytest.mark.parametrize("index", [0, 1])
+def test_only_the_operator_can_give_up_the_files_of_a_process(
+    processes: list[Config], index: int
+) -> None:
+    config = processes[index]
+    unmount(config)
+    with pytest.raises(DynamoError, match="no other node has copies"):
+        start(config)
+    assert not (config.node.data_dir / "store").exists()
+    (config.node.data_dir / "accept_loss").touch()
+    start(config)
+    start(config)
+
+
+@pytest.mark.parametrize("ring", [("n1",), ("n1", "n1/2", "n2")])
+def test_a_process_begins_empty_after_it_has_left_or_if_there_is_another_host(
+    processes: list[Config], ring: tuple[str, ...]
+) -> None:
+    note_ring(processes, *ring)
+    assert not list(processes[0].node.data_dir.rglob(OTHER_PARTS))
+    unmount(processes[1])
+    start(processes[1])

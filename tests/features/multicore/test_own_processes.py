@@ -1,0 +1,32 @@
+"""Orders to the other processes of a host."""
+
+from types import SimpleNamespace
+
+import pytest
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
+
+from dynamo.errors import PeerUnreachable
+from dynamo.features.multicore.messages import HostAnswer
+from dynamo.features.multicore.processes import ORDER_PAUSE_S, ORDER_TRIES, OwnProcesses
+from tests.support.disk import now
+
+
+@pytest.mark.parametrize(
+    ("failures", "silent"), [(0, set()), (ORDER_TRIES - 1, set()), (ORDER_TRIES, {"n1/2"})]
+)
+def test_an_order_is_repeated_to_a_process_that_did_not_confirm_it(failures, silent):
+    clock, calls = Clock(), []
+
+    def call(question):
+        calls.append(question)
+        if len(calls) <= failures:
+            return fail(PeerUnreachable("n1/2", "is away"))
+        return succeed(HostAnswer(b"done"))
+
+    processes = OwnProcesses("n1", clock, lambda: [SimpleNamespace(name="n1/2", call=call)])
+    processes.answer("pause", lambda task: succeed(b"done"))
+    ordered = Deferred.fromCoroutine(processes.order_all("pause", "scrub"))
+    clock.pump([ORDER_PAUSE_S] * ORDER_TRIES)
+    assert now(ordered) == (dict.fromkeys({"n1", "n1/2"} - silent, b"done"), silent)
+    assert len(calls) == min(failures + 1, ORDER_TRIES)

@@ -1,0 +1,119 @@
+"""Locks and tags of versions."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.features.object_lock.rules import (
+    LOCK,
+    RETENTION,
+    DefaultRetention,
+    Retention,
+    can_change,
+    can_lock,
+    default_retention,
+    encode_lock,
+    retention_of,
+    why_locked,
+)
+from dynamo.features.s3.tag_rules import InvalidTags, decode_tags, encode_tags
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.record import Version
+
+GOVERNED, FIXED = Retention("GOVERNANCE", 100), Retention("COMPLIANCE", 100)
+
+
+def version(**notes: str) -> Version:
+    named = {name.replace("_", "-"): text for name, text in notes.items()}
+    return Version("a", 1, 1, b"w", 0, "e", notes=make_documents(named))
+
+
+@pytest.mark.parametrize(
+    ("retention", "now_ms", "bypass", "is_locked"),
+    [
+        (GOVERNED, 99, False, True),
+        (GOVERNED, 99, True, False),
+        (GOVERNED, 100, False, False),
+        (FIXED, 99, True, True),
+        (FIXED, 100, False, False),
+    ],
+)
+def test_a_version_is_locked_until_its_date(
+    retention: Retention, now_ms: int, bypass: bool, is_locked: bool
+) -> None:
+    held = version(**{RETENTION: retention.encode()})
+    assert retention_of(held) == retention
+    assert bool(why_locked(held, now_ms, bypass=bypass)) == is_locked
+
+
+def test_a_legal_hold_locks_without_a_date() -> None:
+    for text, is_locked in (("ON", True), ("OFF", False)):
+        assert bool(why_locked(version(legal_hold=text), 0, bypass=True)) == is_locked
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "plain", "bypassed"),
+    [
+        (None, FIXED, True, True),
+        (GOVERNED, Retention("GOVERNANCE", 101), True, True),
+        (GOVERNED, Retention("GOVERNANCE", 99), False, True),
+        (GOVERNED, FIXED, False, True),
+        (GOVERNED, None, False, True),
+        (FIXED, Retention("COMPLIANCE", 101), True, True),
+        (FIXED, Retention("COMPLIANCE", 99), False, False),
+        (FIXED, Retention("GOVERNANCE", 200), False, False),
+        (FIXED, None, False, False),
+    ],
+)
+def test_a_retention_can_only_become_stricter(
+    old: Retention | None, new: Retention | None, plain: bool, bypassed: bool
+) -> None:
+    """A client that may bypass the governance mode can also weaken that one."""
+    assert can_change(old, new, 50, bypass=False) == plain
+    assert can_change(old, new, 50, bypass=True) == bypassed
+    assert can_change(old, new, 100, bypass=False)
+
+
+def test_new_files_get_the_default_of_their_bucket() -> None:
+    plain = BucketProperties()
+    assert not can_lock(plain)
+    assert default_retention(plain) is None
+    locked = plain.with_documents(1, {LOCK: encode_lock(None)})
+    assert can_lock(locked)
+    assert default_retention(locked) is None
+    default = DefaultRetention("COMPLIANCE", "Years", 2)
+    properties = plain.with_documents(1, {LOCK: encode_lock(default)})
+    assert default_retention(properties) == default
+    assert default.begin(5) == Retention("COMPLIANCE", 5 + 730 * 86_400_000)
+
+
+@given(
+    st.dictionaries(
+        st.text("abé _.:/=+-@&1", min_size=1, max_size=5).filter(lambda name: "&" not in name),
+        st.text("xyß =+/", max_size=5),
+        max_size=10,
+    )
+)
+def test_stored_tags_are_read_back_in_order(tags: dict[str, str]) -> None:
+    assert list(decode_tags(encode_tags(tags.items())).items()) == list(tags.items())
+
+
+@pytest.mark.parametrize(
+    "tags",
+    [
+        [("", "x")],
+        [("k" * 129, "")],
+        [("k", "v" * 257)],
+        [("aws:k", "v")],
+        [("k&", "v")],
+        [("k", "\n")],
+        [("k", "1"), ("k", "2")],
+        [(str(i), "") for i in range(11)],
+    ],
+)
+def test_bad_tags_are_refused(tags: list[tuple[str, str]]) -> None:
+    with pytest.raises(InvalidTags):
+        encode_tags(tags)

@@ -1,0 +1,108 @@
+"""The number of files in a bucket, added up from what all nodes own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from dynamo.errors import BucketFull
+from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S, BucketTotal
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.wire.peer_messages import BucketSizes, BucketSizesReply
+from tests.support.cluster import Body, TestCluster
+
+FILES = 40
+
+
+def total(cluster: TestCluster, at: str, bucket: str = "b") -> BucketTotal:
+    """Return what a node says now, and not what it knows from a moment ago."""
+    cluster.pass_time(FRESH_S)
+    coordinator = cluster.nodes[at].coordinator
+    found = cluster.run(coordinator.find_bucket(bucket))
+    return cluster.run(coordinator.count_files([found]))[bucket]
+
+
+@pytest.mark.parametrize("copies", [None, 1, 2, 5, 9])
+def test_every_node_knows_the_files_of_a_bucket(copies: int | None) -> None:
+    cluster = TestCluster(5)
+    wanted = BucketProperties(n=copies)
+    cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", wanted))
+    cluster.spread()
+    for number in range(FILES):
+        cluster.put("n1", f"k{number}", b"123")
+    cluster.put("n1", "k1", b"12345")
+    cluster.delete("n2", "k0")
+    cluster.pass_time(5)
+    expected = BucketTotal(FILES - 1, 3 * FILES - 1, exact=True)
+    assert [total(cluster, at) for at in cluster.names] == [expected] * 5
+
+
+def test_the_part_of_a_node_that_is_away_is_estimated() -> None:
+    cluster = TestCluster(5)
+    for number in range(FILES):
+        cluster.put("n1", f"k{number}", b"123")
+    cluster.cut("n3")
+    told = total(cluster, "n1")
+    assert not told.exact
+    assert told.objects == pytest.approx(FILES, rel=0.2)
+    cluster.heal("n3")
+    assert total(cluster, "n1") == BucketTotal(FILES, 3 * FILES, exact=True)
+
+
+def test_a_node_that_is_silent_holds_nobody_up_for_long() -> None:
+    cluster = TestCluster(3)
+    cluster.put("n1", "k")
+    for link in cluster.around("n3"):
+        link.hang = True
+    began = cluster.clock.seconds()
+    coordinator = cluster.nodes["n1"].coordinator
+    found = cluster.run(coordinator.list_buckets())
+    told = cluster.run(coordinator.count_files(found))
+    assert cluster.clock.seconds() - began < 1
+    assert told["b"] == BucketTotal(1, 1, exact=False)
+
+
+def test_buckets_are_counted_apart() -> None:
+    cluster = TestCluster(3)
+    coordinator = cluster.nodes["n1"].coordinator
+    cluster.run(coordinator.create_bucket("new", BucketProperties()))
+    cluster.put("n1", "k")
+    assert total(cluster, "n2", "new") == BucketTotal(0, 0, exact=True)
+    assert total(cluster, "n2") == BucketTotal(1, 1, exact=True)
+
+
+def test_a_full_bucket_refuses_files_until_there_is_room_again() -> None:
+    cluster = TestCluster(3)
+    limited = BucketProperties(max_bytes=100)
+    cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", limited))
+    cluster.put("n1", "a", bytes(60))
+    cluster.pass_time(FRESH_S)
+    with pytest.raises(BucketFull, match="may have 100 bytes"):
+        cluster.put("n2", "b", bytes(50))
+    with pytest.raises(BucketFull):
+        cluster.put("n2", "b", upload={"body": Body(bytes(50), announced=False)})
+    cluster.put("n2", "b", bytes(40))
+    cluster.delete("n1", "a")
+    cluster.pass_time(FRESH_S)
+    cluster.put("n3", "c", bytes(60))
+
+
+class Rows(tuple[tuple[bytes, int, int], ...]):
+    """The sizes of all buckets, which count how often somebody goes through them."""
+
+    walks = 0
+
+    def __iter__(self) -> Iterator[tuple[bytes, int, int]]:
+        Rows.walks += 1
+        return super().__iter__()
+
+
+def test_a_write_into_a_bucket_with_a_limit_does_not_look_at_all_other_buckets() -> None:
+    """Otherwise a client that makes thousands of buckets slows down the writes of others."""
+    cluster = TestCluster(1, max_bytes=1000)
+    node = cluster.nodes["n1"]
+    node.local.handlers[BucketSizes] = lambda op: BucketSizesReply(Rows(), True)
+    for number in range(5):
+        cluster.put("n1", f"k{number}")
+    assert Rows.walks == 1

@@ -1,0 +1,656 @@
+"""Large bodies: an upload is stored whole or not at all, and a download takes each chunk from a
+node that has it."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from typing import Any
+
+import pytest
+from blake3 import blake3
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import LAG_MAX, WARM_CHUNKS, WINDOW
+from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.coordinator.bodies.uploads import (
+    CHUNK_BYTES,
+    INLINE_MAX,
+    StoredBody,
+)
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.peers.transfer import TELL_AGAIN_S, deliver_record
+from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.peer_messages import ChunksDiscard
+from dynamo.rest.write_headers import check_digests
+from dynamo.runtime.memory_budget import MemoryBudget
+from tests.support.cluster import Body, TestCluster, body_of
+from tests.support.disk import sweep_chunks
+
+LARGE = bytes(range(256)) * (INLINE_MAX // 64)
+
+
+BIG = body_of(5 * CHUNK_BYTES + 17)
+
+
+def stored(cluster: TestCluster) -> list[int]:
+    """Return the number of chunks on each node."""
+    return [len(node.chunks.stored) for node in cluster.nodes.values()]
+
+
+@pytest.mark.parametrize("announced", [True, False])
+@pytest.mark.parametrize(
+    "size",
+    [0, 1, INLINE_MAX, INLINE_MAX + 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, len(BIG)],
+)
+def test_a_body_of_any_size_can_be_read_through_every_node(size: int, announced: bool) -> None:
+    """Small bodies make no chunks."""
+    cluster = TestCluster(3)
+    body = body_of(size)
+    work = cluster.nodes["n1"].coordinator.put(
+        "b", "k", Upload(body=Body(body, announced=announced)), options=RequestOptions()
+    )
+    written = cluster.run(work)
+    cluster.pass_time(2)
+    assert written.version is not None
+    assert written.version.etag == blake3(body).hexdigest()
+    for name in cluster.names:
+        assert cluster.stream(name, "k") == body
+    assert stored(cluster) == [0 if size <= INLINE_MAX else -(-size // CHUNK_BYTES)] * 3
+
+
+@pytest.mark.parametrize(
+    ("start", "stop"),
+    [
+        (0, 0),
+        (5, 5),
+        (0, 1),
+        (CHUNK_BYTES - 1, CHUNK_BYTES + 1),
+        (CHUNK_BYTES, 2 * CHUNK_BYTES),
+        (3, len(BIG)),
+        (len(BIG) - 1, len(BIG)),
+        (len(BIG), len(BIG)),
+    ],
+)
+def test_any_range_of_a_body_can_be_read(start: int, stop: int) -> None:
+    cluster = TestCluster(3)
+    cluster.put("n1", "k", BIG)
+    assert part(cluster, "n2", start, stop) == BIG[start:stop]
+
+
+def part(cluster: TestCluster, at: str, start: int, stop: int) -> bytes:
+    async def read() -> bytes:
+        coordinator = cluster.nodes[at].coordinator
+        found = await coordinator.get("b", "k", options=RequestOptions())
+        pieces = coordinator.stream(found, found.record.siblings()[0], start, stop)
+        return b"".join([piece async for piece in pieces])
+
+    return cluster.run(read())
+
+
+def test_chunks_are_sent_to_other_nodes_while_the_body_arrives() -> None:
+    cluster = TestCluster(3)
+    seen: list[list[int]] = []
+
+    class Slow(Body):
+        async def read(self, size: int) -> bytes:
+            seen.append(stored(cluster))
+            await deferLater(cluster.clock, 0.05)
+            return await super().read(size)
+
+    work = cluster.nodes["n1"].coordinator.put(
+        "b", "k", Upload(body=Slow(BIG)), options=RequestOptions()
+    )
+    cluster.run(work)
+    assert seen[-1] == [5, 5, 5]
+    assert seen[4] == [3, 3, 3]
+
+
+def test_an_upload_does_not_wait_for_a_slow_replica() -> None:
+    """The replica gets its copy later, by hinted handoff."""
+    cluster = TestCluster(3)
+    cluster.link("n1", "n3").delay = 3.0
+    body = body_of((LAG_MAX + 5) * CHUNK_BYTES)
+    before = cluster.clock.seconds()
+    written = cluster.put("n1", "k", body)
+    assert cluster.clock.seconds() - before < 2
+    assert set(written.replicas) == {"n1", "n2"}
+    cluster.pass_time(20)
+    assert cluster.hints() == {"n1": {"n3": 1}}
+    cluster.link("n1", "n3").delay = 0.001
+    cluster.hand_off()
+    assert cluster.nodes["n3"].owned("k") == cluster.nodes["n1"].owned("k")
+    assert stored(cluster) == [LAG_MAX + 5] * 3
+
+
+def test_an_upload_slows_down_if_fewer_than_w_replicas_keep_up() -> None:
+    """So only a few chunks are in memory for a slow replica."""
+    cluster = TestCluster(3)
+    for name in ("n2", "n3"):
+        cluster.link("n1", name).delay = 0.2
+    under_way: list[int] = []
+    taken = 0
+
+    class Counting(Body):
+        async def read(self, size: int) -> bytes:
+            nonlocal taken
+            piece = await super().read(size)
+            taken += 1 if len(piece) == CHUNK_BYTES else 0
+            under_way.append(taken - stored(cluster)[1])
+            return piece
+
+    body = body_of(20 * CHUNK_BYTES)
+    work = cluster.nodes["n1"].coordinator.put(
+        "b", "k", Upload(body=Counting(body)), options=RequestOptions()
+    )
+    cluster.run(work)
+    assert max(under_way) <= LAG_MAX
+    assert cluster.stream("n2", "k") == body
+
+
+def test_the_number_of_chunks_in_flight_grows_with_the_body() -> None:
+    """A short body would gain nothing by more chunks in flight, and other requests would wait
+    longer."""
+    cluster = TestCluster(3)
+    for name in ("n2", "n3"):
+        cluster.link("n1", name).delay = 0.1
+    under_way: list[int] = []
+
+    class Counting(Body):
+        async def read(self, size: int) -> bytes:
+            piece = await super().read(size)
+            if len(piece) == CHUNK_BYTES:
+                under_way.append(1 + len(under_way) - stored(cluster)[1])
+            return piece
+
+    body = body_of(24 * CHUNK_BYTES)
+    work = cluster.nodes["n1"].coordinator.put(
+        "b", "k", Upload(body=Counting(body)), options=RequestOptions()
+    )
+    cluster.run(work)
+    # The first chunk is read in two pieces, so the list begins with the second piece.
+    assert max(under_way[: WARM_CHUNKS - 1]) == 0
+    assert max(under_way[: 2 * WARM_CHUNKS - 1]) == 1
+    assert max(under_way) == WINDOW
+
+
+def checked(body: bytes, algorithm: str, claimed: bytes) -> dict[str, Any]:
+    """Return the fields of an upload whose client has sent the digest of `claimed`."""
+    header = {"md5": b"content-md5", "sha256": b"x-amz-checksum-sha256"}[algorithm]
+    digest = base64.b64encode(hashlib.new(algorithm, claimed).digest())
+    return {"body": check_digests(Body(body), {header: digest})}
+
+
+@pytest.mark.parametrize("claim", ["md5", "sha256"])
+@pytest.mark.parametrize("size", [3, len(BIG)])
+def test_a_body_with_correct_digests_is_accepted(size: int, claim: str) -> None:
+    cluster = TestCluster(3)
+    body = BIG[:size]
+    cluster.put("n1", "k", body, upload=checked(body, claim, body))
+    assert cluster.stream("n2", "k") == body
+
+
+@pytest.mark.parametrize("delay", [0.0, 0.5])
+@pytest.mark.parametrize("claim", ["md5", "sha256"])
+@pytest.mark.parametrize("size", [3, len(BIG)])
+def test_a_body_with_a_wrong_digest_leaves_nothing_on_any_node(
+    size: int, claim: str, delay: float
+) -> None:
+    """Chunks that were still on their way are deleted too."""
+    cluster = TestCluster(4)
+    for name in cluster.names:
+        cluster.link(cluster.ranking("k")[0], name).chunk_delay = delay
+    wrong = checked(BIG[:size], claim, BIG[:size] + b"!")
+    with pytest.raises(BadRequest) as caught:
+        cluster.put(cluster.ranking("k")[0], "k", BIG[:size], upload=wrong)
+    assert caught.value.code == "digest_mismatch"
+    cluster.pass_time(30)
+    assert stored(cluster) == [0] * 4
+    assert cluster.live("n2", "k") == ()
+
+
+@pytest.mark.parametrize("delay", [0.0, 0.5])
+def test_a_client_that_disconnects_leaves_no_chunks(delay: float) -> None:
+    cluster = TestCluster(3)
+    for name in ("n2", "n3"):
+        cluster.link("n1", name).chunk_delay = delay
+    upload = Upload(body=Body(BIG, breaks_at=4 * CHUNK_BYTES))
+    with pytest.raises(BadRequest):
+        cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+    cluster.pass_time(30)
+    assert stored(cluster) == [0] * 3
+
+
+def test_chunks_that_arrive_after_their_record_go_with_the_file() -> None:
+    """A slow node got the file from another node meanwhile."""
+    cluster = TestCluster(3)
+    first, other, slow = cluster.ranking("k")
+    cluster.link(first, slow).chunk_delay = 6.0
+    cluster.put(first, "k", BIG[: 3 * CHUNK_BYTES])
+    cluster.run(deliver(cluster, other, slow, "k"))
+    cluster.pass_time(10)
+    cluster.put(first, "k", b"small")
+    cluster.pass_time(60)
+    assert stored(cluster) == [0] * 3
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "latest"])
+@pytest.mark.parametrize("newer", [b"small", None], ids=["replaced", "deleted"])
+def test_no_chunk_stays_for_a_version_that_arrives_after_a_newer_one(
+    conflicts: str, newer: bytes | None
+) -> None:
+    cluster = TestCluster(3, conflicts=conflicts)
+    first, other, slow = cluster.ranking("k")
+    cluster.link(first, slow).delay = 0.2
+    cluster.put(first, "k", BIG)
+    if newer is None:
+        cluster.delete(other, "k")
+    else:
+        cluster.put(other, "k", newer)
+    cluster.pass_time(30)
+    assert stored(cluster) == [0] * 3
+
+
+def test_a_fallback_keeps_no_chunks_if_the_record_goes_to_other_nodes() -> None:
+    cluster = TestCluster(4)
+    first, second, third, fallback = cluster.ranking("k")
+    cluster.cut(third)
+    cluster.link(first, second).delay = 0.2
+    written = cluster.begin(cluster.put_later(first, "k", BIG))
+    cluster.until(lambda: bool(cluster.nodes[fallback].chunks.stored), "the first chunk")
+    cluster.believe(fallback, "dead")
+    cluster.wait(written)
+    cluster.heal(fallback)
+    cluster.pass_time(30)
+    assert not cluster.nodes[fallback].chunks.stored
+    assert cluster.stream(fallback, "k") == BIG
+
+
+def test_no_chunk_of_a_stored_file_is_discarded() -> None:
+    """A slow node may still wait for the record that names them."""
+    cluster = TestCluster(3)
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(30)
+    assert not [what for _, _, what in cluster.sent if isinstance(what, ChunksDiscard)]
+
+
+async def deliver(cluster: TestCluster, here: str, there: str, key: str) -> None:
+    """Bring a record with its chunks from one node to another, as hinted handoff does."""
+    node, bucket_id = cluster.nodes[here], cluster.nodes[here].buckets.get("b").bucket_id
+    record = node.records.read(bucket_id, key.encode())
+    merge = peer_messages.Merge(bucket_id, key.encode(), record)
+    await deliver_record(node.view, node.view.replica(there), merge)
+
+
+def test_a_body_is_deleted_if_its_record_finds_no_quorum() -> None:
+    """The other nodes have taken the chunks, but not the record."""
+    cluster = TestCluster(3)
+    for name in ("n2", "n3"):
+        cluster.nodes[name].engine.bytes_max = 0
+    with pytest.raises(StorageFull):
+        cluster.put("n1", "k", BIG)
+    cluster.pass_time(30)
+    assert stored(cluster)[1:] == [0, 0]
+
+
+def test_a_body_that_is_too_large_for_the_disks_leaves_no_chunks() -> None:
+    """The client gets the answer while it still sends."""
+    cluster = TestCluster(3)
+    for node in cluster.nodes.values():
+        node.chunks.bytes_max = 3 * CHUNK_BYTES
+    with pytest.raises(StorageFull):
+        cluster.put("n1", "k", BIG)
+    cluster.pass_time(30)
+    assert stored(cluster) == [0] * 3
+
+
+def test_an_upload_succeeds_though_one_of_three_disks_is_full() -> None:
+    """The third node gets its copy when it has space."""
+    cluster = TestCluster(3)
+    cluster.nodes["n3"].chunks.bytes_max = 3 * CHUNK_BYTES
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(2)
+    cluster.nodes["n3"].chunks.bytes_max = None
+    cluster.hand_off()
+    assert cluster.nodes["n3"].owned("k") == cluster.nodes["n1"].owned("k")
+    assert stored(cluster) == [6] * 3
+
+
+@pytest.mark.parametrize("announced", [True, False])
+def test_a_body_over_the_limit_is_refused(announced: bool) -> None:
+    """It is refused at once if its length was announced, and otherwise when it crosses the
+    limit."""
+    cluster = TestCluster(3)
+    cluster.nodes["n1"].coordinator.bodies.max_bytes = 3 * CHUNK_BYTES
+    upload = Upload(body=Body(BIG, announced=announced))
+    with pytest.raises(TooLarge):
+        cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+    cluster.pass_time(5)
+    assert stored(cluster) == [0] * 3
+
+
+def test_an_upload_fails_in_time_if_all_other_replicas_hang() -> None:
+    cluster = TestCluster(3)
+    for name in ("n2", "n3"):
+        cluster.link("n1", name).hang = True
+    with pytest.raises(QuorumNotMet):
+        cluster.run(cluster.put_later("n1", "k", body_of(20 * CHUNK_BYTES)), seconds=25)
+    cluster.pass_time(30)
+    assert stored(cluster)[0] == 0
+
+
+def test_a_replica_that_was_cut_off_when_an_upload_failed_frees_its_chunks_later() -> None:
+    cluster = TestCluster(3)
+    for link in cluster.around("n3"):
+        link.deaf = True
+    body = Body(body_of(3 * CHUNK_BYTES), breaks_at=CHUNK_BYTES + 1)
+    with pytest.raises(BadRequest):
+        cluster.put("n1", "k", upload={"body": body})
+    cluster.pass_time(1)
+    cluster.cut("n3")
+    cluster.pass_time(60)
+    assert stored(cluster) == [0, 0, 1]
+    cluster.heal()
+    cluster.pass_time(TELL_AGAIN_S + 1)
+    assert stored(cluster) == [0, 0, 0]
+
+
+@pytest.mark.parametrize("damage", [None, b"flipped"])
+def test_a_missing_or_corrupt_chunk_is_read_from_another_replica(damage: bytes | None) -> None:
+    """The client notices nothing (invariant I13)."""
+    cluster = TestCluster(3)
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(2)
+    for name in ("n1", "n2"):
+        kept = cluster.nodes[name].chunks.stored
+        for digest in list(kept)[::2]:
+            if damage is None:
+                del kept[digest]
+            else:
+                kept[digest] = damage
+    assert cluster.stream("n1", "k") == BIG
+
+
+def test_a_chunk_that_is_corrupt_on_all_replicas_ends_the_stream() -> None:
+    """The client gets an error, and never wrong bytes."""
+    cluster = TestCluster(3)
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(2)
+    for node in cluster.nodes.values():
+        node.chunks.stored[blake3(BIG[CHUNK_BYTES : 2 * CHUNK_BYTES]).digest()] = b"bad"
+    with pytest.raises((QuorumNotMet, MissingChunks)):
+        cluster.stream("n1", "k")
+
+
+@pytest.mark.parametrize("fault", ["down", "hang"])
+def test_a_replica_that_fails_during_a_download_is_replaced(fault: str) -> None:
+    """The entry node has no copy itself."""
+    cluster = TestCluster(5)
+    *owners, outsider, _ = cluster.ranking("k")
+    cluster.put(owners[0], "k", BIG)
+    cluster.pass_time(2)
+
+    async def read() -> bytes:
+        coordinator = cluster.nodes[outsider].coordinator
+        found = await coordinator.get("b", "k", options=RequestOptions())
+        pieces = []
+        async for piece in coordinator.stream(found, found.record.siblings()[0], 0, len(BIG)):
+            pieces.append(piece)
+            setattr(cluster.link(outsider, owners[0]), fault, True)
+        return b"".join(pieces)
+
+    assert cluster.run(read(), seconds=SILENT_S + 1) == BIG
+
+
+def test_a_download_that_is_closed_early_leaves_nothing_running() -> None:
+    """The next chunk was already being fetched."""
+    cluster = TestCluster(5)
+    outsider = cluster.ranking("k")[-1]
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(2)
+
+    async def read() -> bytes:
+        coordinator = cluster.nodes[outsider].coordinator
+        found = await coordinator.get("b", "k", options=RequestOptions())
+        pieces: Any = coordinator.stream(found, found.record.siblings()[0], 0, len(BIG))
+        first: bytes = await anext(pieces)
+        await pieces.aclose()
+        return first
+
+    assert BIG.startswith(cluster.run(read()))
+    asked = len(cluster.sent)
+    cluster.pass_time(20)
+    assert len(cluster.sent) == asked
+    assert cluster.schedule.pending(cluster.nodes["n1"].reactor) == []
+
+
+def test_stalled_uploads_do_not_delay_others() -> None:
+    """While a node waits for a client, it holds no memory that other requests need."""
+    cluster = TestCluster(3)
+    coordinator = cluster.nodes["n1"].coordinator
+    uploads = []
+
+    class Stalled(Body):
+        async def read(self, size: int) -> bytes:
+            if self._at:
+                await Deferred()
+            return await super().read(size)
+
+    for number in range(200):
+        upload = Upload(body=Stalled(BIG))
+        work = coordinator.put("b", f"slow {number}", upload, options=RequestOptions())
+        uploads.append(Deferred.fromCoroutine(work))
+        uploads[-1].addErrback(lambda failure: failure.trap(CancelledError))
+    cluster.pass_time(1)
+    before = cluster.clock.seconds()
+    cluster.put("n1", "k", BIG)
+    assert cluster.clock.seconds() - before < 1
+    for waiting in uploads:
+        waiting.cancel()
+
+
+@pytest.mark.parametrize("at", ["owner", "outsider"])
+def test_stalled_downloads_do_not_delay_others(at: str) -> None:
+    """Their chunks are dropped when others need the memory, and fetched again later."""
+    cluster = TestCluster(5)
+    name = cluster.ranking("k")[-1 if at == "outsider" else 0]
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(2)
+    coordinator = cluster.nodes[name].coordinator
+    coordinator.bodies.budget = budget = MemoryBudget(cluster.clock, 8 * CHUNK_BYTES)
+    streams: list[Any] = []
+
+    async def begin() -> bytes:
+        found = await coordinator.get("b", "k", options=RequestOptions())
+        streams.append(coordinator.stream(found, found.record.siblings()[0], 0, len(BIG)))
+        return await anext(streams[-1])
+
+    async def rest(stream: Any) -> bytes:
+        return b"".join([piece async for piece in stream])
+
+    first = [cluster.run(begin()) for _ in range(50)]
+    assert budget.used <= budget.limit
+    before = cluster.clock.seconds()
+    assert cluster.stream(name, "k") == BIG
+    assert cluster.clock.seconds() - before < 1
+    assert first[0] + cluster.run(rest(streams[0])) == BIG
+    for stream in streams[1:]:
+        cluster.run(stream.aclose())
+    assert budget.used == 0
+
+
+def test_chunks_on_their_way_to_slow_nodes_count_in_the_memory_budget() -> None:
+    cluster = TestCluster(3)
+    for other in ("n2", "n3"):
+        cluster.link("n1", other).delay = 0.2
+    budget = cluster.nodes["n1"].coordinator.bodies.budget
+    used: list[int] = []
+
+    class Looking(Body):
+        async def read(self, size: int) -> bytes:
+            used.append(budget.used)
+            return await super().read(size)
+
+    upload = Upload(body=Looking(body_of(8 * CHUNK_BYTES)))
+    cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+    assert max(used) >= 2 * CHUNK_BYTES
+    cluster.pass_time(5)
+    assert budget.used == 0
+
+
+def test_two_equal_objects_share_their_chunks_until_both_are_deleted() -> None:
+    cluster = TestCluster(1)
+    cluster.put("n1", "k", BIG)
+    cluster.put("n1", "l", BIG)
+    assert stored(cluster) == [6]
+    cluster.delete("n1", "k")
+    cluster.pass_time(1)
+    assert cluster.stream("n1", "l") == BIG
+    cluster.delete("n1", "l")
+    cluster.pass_time(1)
+    assert stored(cluster) == [0]
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_an_upload_keeps_the_chunk_of_a_deleted_file_as_long_as_its_node_runs(dies: bool) -> None:
+    cluster, data = TestCluster(3), body_of(CHUNK_BYTES)
+    goes_on: Deferred[None] = Deferred()
+
+    class Slow(Body):
+        async def read(self, size: int) -> bytes:
+            if self._at == CHUNK_BYTES and not goes_on.called:
+                await goes_on
+            return await super().read(size)
+
+    cluster.put("n2", "equal", data)
+    uploading = cluster.begin(cluster.put_later("n1", "k", upload={"body": Slow(data + b"end")}))
+    cluster.pass_time(1)
+    cluster.delete("n2", "equal")
+    cluster.pass_time(1)
+    if dies:
+        cluster.restart("n1")
+    cluster.pass_time(200)
+    assert stored(cluster)[1:] == [0 if dies else 1] * 2
+    if not dies:
+        goes_on.callback(None)
+        cluster.wait(uploading)
+        assert cluster.stream("n3", "k") == data + b"end"
+
+
+def test_a_restart_deletes_the_chunks_of_an_unfinished_upload() -> None:
+    cluster = TestCluster(3)
+    cluster.put("n1", "kept", BIG)
+    uploading = cluster.begin(cluster.put_later("n1", "k", body_of(30 * CHUNK_BYTES)[::-1]))
+    cluster.pass_time(0.01)
+    assert stored(cluster)[0] > 6
+    cluster.restart("n1")
+    cluster.run(sweep_chunks(cluster.nodes["n1"].records))
+    assert stored(cluster)[0] == 6
+    uploading.addErrback(lambda _: None)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_long_upload_succeeds_although_the_other_replicas_were_restarted(size: int) -> None:
+    """They have forgotten what they need the first chunks for, and delete them."""
+    cluster = TestCluster(size)
+    first, *others = cluster.ranking("k")
+
+    class Slow(Body):
+        async def read(self, size: int) -> bytes:
+            await deferLater(cluster.clock, 10)  # type: ignore[arg-type]
+            return await super().read(size)
+
+    work = cluster.put_later(first, "k", upload={"body": Slow(BIG)})
+    uploading = cluster.begin(work)
+    cluster.pass_time(35)
+    for name in others:
+        cluster.restart(name)
+        cluster.run(sweep_chunks(cluster.nodes[name].records))
+    assert len(cluster.wait(uploading, 100).replicas) >= 2
+    assert cluster.stream(others[0], "k") == BIG
+
+
+def test_a_suspect_replica_is_asked_for_a_chunk_if_no_other_has_it() -> None:
+    cluster = TestCluster(5)
+    ranking = cluster.ranking("k")
+    cluster.put(ranking[0], "k", LARGE)
+    cluster.pass_time(1)
+    reader, *others = ranking[3], *ranking[:2]
+    found = cluster.get(reader, "k", r=3)
+    cluster.told(reader, ranking[2], "suspect")
+    pieces = cluster.nodes[reader].coordinator.stream(
+        found, found.record.siblings()[0], 0, len(LARGE)
+    )
+    for name in others:
+        cluster.cut(name)
+
+    async def whole() -> bytes:
+        return b"".join([piece async for piece in pieces])
+
+    assert cluster.run(whole()) == LARGE
+
+
+def stored_body(cluster: TestCluster, key: str) -> StoredBody:
+    """Return the content of a file as the body of a copy."""
+    found = cluster.get("n1", key)
+    version = found.record.siblings()[0]
+    return StoredBody(
+        size=version.size,
+        etag=version.etag,
+        chunk_size=version.chunk_size,
+        chunks=version.chunks,
+        holders=found.replicas,
+    )
+
+
+def begin_copy(body: bytes) -> tuple[TestCluster, str, Deferred[Any]]:
+    """Begin to copy the file "source" to other owners, which takes about 15 seconds. Return the
+    name of the copy, too."""
+    cluster = TestCluster(6)
+    owners = {*cluster.ranking("source")[:3]}
+    names = [f"copy{i}" for i in range(1000)]
+    target = next(name for name in names if owners.isdisjoint(cluster.ranking(name)[:3]))
+    cluster.put("n1", "source", body)
+    cluster.pass_time(2)
+    for here in cluster.names:
+        for there in {*cluster.names} - {here}:
+            cluster.link(here, there).chunk_delay = 0.25
+    source = stored_body(cluster, "source")
+    copied = cluster.begin(cluster.put_later("n1", target, upload={"body": source}))
+    cluster.pass_time(3)
+    return cluster, target, copied
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_copy_to_other_owners_may_take_longer_than_other_requests(is_deleted: bool) -> None:
+    """It only has to make progress. It also succeeds if its source is deleted meanwhile."""
+    body = body_of(60 * CHUNK_BYTES)
+    cluster, target, copied = begin_copy(body)
+    began = cluster.clock.seconds()
+    if is_deleted:
+        cluster.delete("n2", "source")
+    cluster.wait(copied)
+    assert cluster.clock.seconds() - began > cluster.defaults.timeout
+    assert cluster.stream("n2", target) == body
+
+
+def test_a_copy_ends_if_its_client_goes() -> None:
+    cluster, target, copied = begin_copy(body_of(60 * CHUNK_BYTES))
+    copied.addErrback(lambda _: None).cancel()
+    cluster.pass_time(2)
+    assert all(not cluster.nodes[name].chunks.stored for name in cluster.ranking(target)[:3])
+
+
+def test_a_copy_fails_in_time_if_its_targets_hang() -> None:
+    cluster = TestCluster(3)
+    cluster.put("n1", "source", body_of(3 * CHUNK_BYTES))
+    cluster.pass_time(2)
+    source = stored_body(cluster, "source")
+    for name in ("n2", "n3"):
+        cluster.link("n1", name).hang = True
+    began = cluster.clock.seconds()
+    with pytest.raises(QuorumNotMet):
+        cluster.put("n1", "copy", upload={"body": source})
+    assert cluster.clock.seconds() - began < 2 * cluster.defaults.timeout + 1

@@ -1,0 +1,98 @@
+"""A node whose disk was reset to an earlier state takes a new actor epoch before it serves."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from dynamo.errors import StorageFull
+from dynamo.kernel.membership.rollback_detection import AGAIN_S, RollbackDetector
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.node_info import NodeInfo
+from tests.support.logs import hearing
+
+OPENED = MessageOrigin("n1", 7, "now", 100)
+
+
+def hello(*seen: MessageOrigin) -> NodeInfo:
+    """Return the answer of a peer that has seen these commits of n1."""
+    return NodeInfo(
+        "n2", "c", 8, "z", 1.0, "a", "c", "n2", "b", True, {}, {}, "", 0, 0, seen={"n1": seen}
+    )
+
+
+class Scene:
+    """A detector, and the new actor epochs that it has asked for."""
+
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.renewals: list[Deferred[None]] = []
+        self.sure: list[bool] = []
+        self.went_on = 0
+        self.rollback = RollbackDetector(OPENED, self.clock, self._renew)
+
+    def _renew(self, sure: bool) -> Deferred[None]:
+        self.sure.append(sure)
+        self.renewals.append(Deferred())
+        return self.renewals[-1]
+
+    def renews(self, *hellos: NodeInfo) -> bool:
+        return self.rollback.renew_epoch_if_reset(hellos, self._after)
+
+    def _after(self) -> None:
+        self.went_on += 1
+
+
+def test_a_node_whose_disk_was_not_reset_does_not_wait() -> None:
+    scene = Scene()
+    assert not scene.renews(hello(MessageOrigin("n1", 7, "before", 100)))
+    assert scene.renewals == []
+
+
+def test_a_node_takes_a_new_actor_epoch_if_a_peer_does_not_answer() -> None:
+    """This is a precaution, and happens once. If a peer reports a later commit afterwards, the node
+    takes another one."""
+    scene = Scene()
+    told = hello(MessageOrigin("n1", 7, "before", 100))
+    assert not scene.renews(told)
+    assert scene.rollback.renew_epoch_if_reset([told], scene._after, silent=True)
+    assert len(scene.renewals) == 1
+    scene.renewals[0].callback(None)
+    assert scene.went_on == 1
+    assert not scene.rollback.renew_epoch_if_reset([told], scene._after, silent=True)
+    assert len(scene.renewals) == 1
+    later = hello(MessageOrigin("n1", 7, "before", 101))
+    assert scene.renews(later), "now it is sure"
+    scene.renewals[1].callback(None)
+    assert scene.sure == [False, True]
+    assert not scene.renews(later)
+
+
+def test_a_node_whose_disk_was_reset_waits_for_its_new_actor_epoch() -> None:
+    scene = Scene()
+    told = hello(MessageOrigin("n1", 7, "before", 101))
+    assert scene.renews(hello(), told)
+    assert scene.renews(told)
+    assert len(scene.renewals) == 1
+    scene.renewals[0].callback(None)
+    assert scene.went_on == 1
+    assert scene.rollback.found
+    assert not scene.renews(told), "once is enough"
+
+
+def test_a_new_actor_epoch_that_cannot_be_stored_is_tried_again() -> None:
+    scene = Scene()
+    told: Any = hello(MessageOrigin("n1", 7, "before", 101))
+    scene.renews(told)
+    scene.renewals[0].errback(StorageFull())
+    assert scene.renews(told)
+    lines: list[Any] = []
+    with hearing(lines.append):
+        scene.clock.advance(AGAIN_S)
+        scene.renewals[1].errback(StorageFull())
+    assert lines == [], "the log has the first failure already"
+    scene.clock.advance(AGAIN_S)
+    scene.renewals[2].callback(None)
+    assert scene.went_on == 1

@@ -1,0 +1,99 @@
+"""With a secret, a node reads no large request of a client that is not a member."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dynamo.http.site import site
+from dynamo.kernel.peers.api import PeerApi
+from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
+from tests.support.http import Client, Clock, logged_errors
+
+__all__ = ["logged_errors"]
+
+NOW = 1000.0
+MEMBER, STRANGER = Signer(["secret"]), Signer(["guess"])
+CHUNK = b"x" * 500_000
+PATH = b"/peer/chunks/" + b"0" * 64
+
+
+class Local:
+    """A replica that notes the chunks that reach it."""
+
+    def __init__(self) -> None:
+        self.written: list[bytes] = []
+
+    async def write_chunk(self, digest: bytes, data: bytes, upload: bytes) -> None:
+        self.written.append(data)
+
+
+@pytest.fixture
+def local() -> Local:
+    return Local()
+
+
+@pytest.fixture
+def client(local: Any) -> Client:
+    nothing: Any = None
+    face = PeerApi(local, MEMBER, lambda: NOW, nothing, nothing)
+    return Client(site(face.app, reactor=Clock(), wall_clock=lambda: NOW, body_limit=1 << 26))
+
+
+def head(signer: Signer, *, length: int = len(CHUNK), said: int | None = None) -> bytes:
+    """Return the head of a PUT of a chunk, with both signatures. `said` is the length that is
+    signed."""
+    announced = signer.announce(NOW, b"PUT", PATH, length if said is None else said)
+    return b"PUT %s HTTP/1.1\r\nHost: n1\r\nContent-Length: %d\r\n%s: %s\r\n%s: %s\r\n\r\n" % (
+        PATH,
+        length,
+        ANNOUNCED,
+        announced,
+        HEADER,
+        signer.sign(NOW, b"PUT", PATH, CHUNK),
+    )
+
+
+def test_a_members_request_is_read_to_the_end(client: Client, local: Local) -> None:
+    client.send(head(MEMBER) + CHUNK)
+    assert [answer.status for answer in client.responses()] == [200]
+    assert local.written == [CHUNK]
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        head(STRANGER),
+        head(MEMBER, said=10),
+        b"PUT %s HTTP/1.1\r\nHost: n1\r\nContent-Length: 500000\r\n\r\n" % PATH,
+        b"PUT %s HTTP/1.1\r\nHost: n1\r\nTransfer-Encoding: chunked\r\n\r\n" % PATH,
+        b"POST /peer/ops HTTP/1.1\r\nHost: n1\r\nContent-Length: 500000\r\n\r\n",
+        b"POST /peer/state HTTP/1.1\r\nHost: n1\r\nContent-Length: 500000\r\n\r\n",
+    ],
+)
+def test_a_strangers_request_is_refused_before_its_body_arrives(
+    client: Client, local: Local, sent: bytes
+) -> None:
+    """The answer tells the node's time, in case the client is a member with a wrong clock."""
+    client.send(sent)
+    [answer] = client.responses()
+    assert (answer.status, answer.headers["connection"]) == (401, "close")
+    assert answer.headers[TIME.decode().lower()] == "1000.000"
+    assert answer.headers["www-authenticate"]
+    assert local.written == []
+
+
+def test_a_copied_signature_does_not_admit_other_bytes(client: Client, local: Local) -> None:
+    """A client that repeats a member's headers with another body is refused once the body has
+    arrived."""
+    client.send(head(MEMBER) + b"y" * len(CHUNK))
+    assert [answer.status for answer in client.responses()] == [401]
+    assert local.written == []
+
+
+def test_requests_that_fit_into_the_buffer_need_no_signed_length() -> None:
+    """A second signature would cost each of them time, and the buffer of a connection is small."""
+    from dynamo.http.channel import COLLECT_MAX
+
+    assert ANNOUNCED_FROM == COLLECT_MAX

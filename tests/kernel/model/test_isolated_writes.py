@@ -1,0 +1,112 @@
+"""Which writes belong to the bucket that was made again while their node was cut off."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.features.versioning.rules.file_versions import VERSIONING, make_delete_marker
+from dynamo.kernel.model import isolated_writes
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.record import Record, make_draft
+from dynamo.kernel.model.upload_names import marker, parts_prefix
+
+OLD = Bucket("b").create(1, 1000, BucketProperties())
+GONE = OLD.delete(5000 << LOGICAL_BITS)
+NEW = GONE.create(5001 << LOGICAL_BITS, 5001, BucketProperties())
+VERSIONED = BucketProperties(documents=make_documents({VERSIONING: "Enabled"}))
+
+
+def written(at_ms: int, *, isolated: bool = True, actor: str = "n1", body: bytes = b"x") -> Record:
+    draft = make_draft(write=body, size=1, etag="e", body=body)
+    draft = isolated_writes.mark(draft) if isolated else draft
+    return Record().put(draft, actor=actor, stamp=at_ms << LOGICAL_BITS)
+
+
+def move(
+    record: Record, present: Bucket = NEW, key: bytes = b"k", missed: bool = False
+) -> tuple[bytes, Record]:
+    return isolated_writes.move(OLD.bucket_id, key, record, present, now_ms=9000, missed=missed)
+
+
+@pytest.mark.parametrize(
+    ("record", "present", "moves"),
+    [
+        (written(6000), NEW, True),
+        (written(4000), NEW, False),
+        (written(6000, isolated=False), NEW, False),
+        (written(6000), NEW.delete(5002 << LOGICAL_BITS), False),
+    ],
+    ids=["later", "earlier", "not isolated", "no such bucket"],
+)
+def test_only_later_writes_of_isolated_nodes_belong_to_the_new_bucket(
+    record: Record, present: Bucket, moves: bool
+) -> None:
+    """A clock that runs ahead makes earlier writes look later. So their node must be isolated."""
+    key, moved = move(record, present)
+    assert (key, len(moved.versions)) == (b"k", moves)
+
+
+def test_a_bucket_is_made_again_only_for_a_file_that_is_later_than_its_deletion() -> None:
+    """A hint alone may also come from a write that failed because the bucket was deleted."""
+
+    def needed(record: Record, bucket: Bucket = GONE, key: bytes = b"k") -> bool:
+        return isolated_writes.needs_bucket(key, record, bucket, now_ms=9000)
+
+    assert needed(written(6000))
+    assert not needed(written(4000))
+    assert not needed(written(80_000))
+    assert not needed(written(6000, isolated=False))
+    assert not needed(written(6000), GONE.restore())
+    assert not needed(written(6000), key=marker("k", "0" * 12 + "u").encode())
+    deleted = isolated_writes.mark(make_delete_marker(b"w"))
+    assert not needed(Record().put(deleted, actor="n1", stamp=6000 << LOGICAL_BITS))
+
+
+def test_a_file_from_between_the_deletion_and_the_next_creation_moves_too() -> None:
+    again = GONE.create(7000 << LOGICAL_BITS, 7000, BucketProperties())
+    assert len(move(written(6000), again)[1].versions) == 1
+    assert move(written(4000), again)[1].versions == ()
+
+
+def test_a_write_that_an_owner_missed_needs_no_note() -> None:
+    """A stamp from the future proves nothing, because the clock was wrong."""
+    assert len(move(written(6000, isolated=False), missed=True)[1].versions) == 1
+    assert move(written(4000, isolated=False), missed=True)[1].versions == ()
+    assert move(written(80_000), missed=True)[1].versions == ()
+
+
+def test_the_copy_has_a_dot_that_no_other_write_has() -> None:
+    """All nodes give it the same one."""
+    _, moved = move(written(6000, actor="n1~1~2"))
+    (version,) = moved.versions
+    assert version.actor == f"n1~{OLD.bucket_id.hex()}~1~2"
+    assert version.body == b"x"
+    assert moved.context == {version.actor: version.counter}
+    assert move(written(6000, actor="n1~1~2"))[1] == moved
+
+
+def test_concurrent_versions_move_together() -> None:
+    """A bucket that keeps only the latest version gets that one."""
+    both = written(6000).merge(written(7000, actor="n2", body=b"y"))
+    assert len(move(both)[1].versions) == 2
+    latest = GONE.create(5001 << LOGICAL_BITS, 5001, BucketProperties(conflicts="latest"))
+    assert [version.body for version in move(both, latest)[1].versions] == [b"y"]
+
+
+def test_a_version_with_an_id_stays_one_only_in_a_bucket_with_versioning() -> None:
+    companion = b"k\0#" + b"0" * 24
+    versioned = GONE.create(5001 << LOGICAL_BITS, 5001, VERSIONED)
+    assert move(written(6000), versioned, companion)[0] == companion
+    assert move(written(6000), NEW, companion)[0] == b"k"
+    deleted = isolated_writes.mark(make_delete_marker(b"w"))
+    record = Record().put(deleted, actor="n1", stamp=6000 << LOGICAL_BITS)
+    assert len(move(record, versioned, companion)[1].versions) == 1
+    assert move(record, NEW, companion)[1].versions == ()
+
+
+def test_unfinished_uploads_end_with_the_old_bucket() -> None:
+    upload = "0" * 12 + "u"
+    for key in (marker("k", upload), parts_prefix("k", upload) + "1"):
+        assert move(written(6000), NEW, key.encode())[1].versions == ()

@@ -1,0 +1,55 @@
+"""A node answers a batch of requests from a peer."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import CancelledError
+
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.wire.peer_messages import ChunksDiscard, Merge, MergeReply, Read, ReadReply
+from tests.support.cluster import TestCluster
+from tests.support.disk import record
+
+
+def merges(cluster: TestCluster) -> list[Merge]:
+    bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
+    return [Merge(bucket_id, key, record(key.decode()), latest=False) for key in (b"a", b"b")]
+
+
+def test_each_request_of_a_mixed_batch_gets_its_own_reply() -> None:
+    cluster = TestCluster(3)
+    first, second = merges(cluster)
+    read = Read(first.bucket_id, b"none", True)
+    replies = cluster.wait(cluster.nodes["n1"].local.answer([first, read, second]))
+    assert [type(reply) for reply in replies] == [MergeReply, ReadReply, MergeReply]
+    assert replies[1] == ReadReply(Record())
+
+
+@pytest.mark.parametrize("mixed", [False, True])
+def test_merges_go_on_if_the_peer_gives_up(mixed: bool) -> None:
+    cluster = TestCluster(3)
+    ops = merges(cluster)
+    node = cluster.nodes["n1"]
+    more = [Read(ops[0].bucket_id, b"none", True)] if mixed else []
+    answer = node.local.answer([*ops, *more])
+    commits = node.records.committer.commits
+    cancelled: list[object] = []
+    answer.addErrback(lambda f: cancelled.append(f.type))
+    answer.cancel()
+    cluster.pass_time(1)
+    assert cancelled == [CancelledError]
+    assert [node.owned(op.key.decode()).versions[0].etag != "" for op in ops] == [True, True]
+    assert node.records.committer.commits == commits + 1
+
+
+def test_a_write_does_not_wait_until_the_chunks_of_a_failed_upload_are_deleted() -> None:
+    """A node sends both in one batch, and an upload may have hundreds of thousands of chunks."""
+    cluster = TestCluster(1)
+    node = cluster.nodes["n1"]
+    stored = {digest_of(b"%d" % number): b"%d" % number for number in range(2000)}
+    node.chunks.stored.update(stored)
+    cluster.wait(node.local.answer([ChunksDiscard(tuple(stored)), merges(cluster)[0]]), 0.05)
+    assert node.chunks.stored
+    cluster.pass_time(5)
+    assert not node.chunks.stored

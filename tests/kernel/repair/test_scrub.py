@@ -1,0 +1,304 @@
+"""The scrub: it verifies all data on a disk at a limited rate, and has damage repaired."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.task import deferLater
+
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.repair import scrub as scrub_module
+from dynamo.kernel.repair.scrub import SLOW_PART, Scrubber
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.preloader import Preloader
+from tests.support.cluster import SCRUB_BYTES_PER_S, SCRUB_INTERVAL_S, TestCluster, body_of
+from tests.support.cluster_node import TestNode
+from tests.support.disk import draft
+
+BIG = body_of(2 * CHUNK_BYTES + 5)
+LONG = "l" * 600
+
+
+def filled(count: int = 10, **more: Any) -> TestCluster:
+    """Return three nodes with objects of all kinds."""
+    cluster = TestCluster(3, **more)
+    for i in range(count):
+        cluster.put("n1", f"k{i:03d}", b"%d" % i)
+    cluster.put("n1", LONG, b"long")
+    cluster.put("n1", "k", BIG)
+    cluster.pass_time(2)
+    return cluster
+
+
+def scrub_of(cluster: TestCluster, name: str = "n1") -> Scrubber:
+    return cluster.nodes[name].upkeep.scrub
+
+
+def orphan(cluster: TestCluster, data: bytes, name: str = "n1") -> bytes:
+    """Write a chunk that no record names, as an unfinished upload does."""
+    digest = digest_of(data)
+    cluster.wait(cluster.nodes[name].local.write_chunk(digest, data))
+    return digest
+
+
+def test_a_pass_verifies_every_record_and_chunk() -> None:
+    """It changes nothing on a sound disk."""
+    cluster = filled()
+    node = cluster.nodes["n1"]
+    seen: list[int] = []
+    node.upkeep.scrub.verified = seen.append
+    before = {t: dict(node.engine.tables[t].values) for t in ("records", "refs", "hints")}
+    cluster.scrub("n1")
+    assert sum(seen) == 12 + 3
+    assert before == {t: dict(node.engine.tables[t].values) for t in before}
+    assert node.corrupt == []
+    done, left = node.upkeep.scrub.progress()
+    assert done >= len(BIG)
+    assert left == 0
+
+
+@pytest.mark.parametrize("at", [0, 3, 30, -1])
+def test_corrupt_records_are_found_and_repaired(at: int) -> None:
+    """The flipped bit may be anywhere in the row, and the key may be long."""
+    cluster = filled()
+    node = cluster.nodes["n1"]
+    keys = ["k003", "k009", "k", LONG]
+    before = [node.owned(key) for key in keys]
+    for key in keys:
+        node.damage(key, at=at)
+    cluster.scrub("n1")
+    assert [node.owned(key) for key in keys] == before
+    assert node.corrupt == ["record"] * 4
+
+
+def test_corrupt_and_missing_chunks_are_found_and_fetched() -> None:
+    """One chunk has a flipped bit, one is cut off, and one is gone."""
+    cluster = filled()
+    node = cluster.nodes["n1"]
+    one, two, three = node.owned("k").versions[0].chunks
+    before = dict(node.chunks.stored)
+    node.rot(one)
+    node.chunks.stored[two] = before[two][:100]
+    del node.chunks.stored[three]
+    cluster.scrub("n1")
+    assert node.chunks.stored == before
+    assert node.corrupt == ["chunk"] * 2
+    cluster.cut("n2")
+    cluster.cut("n3")
+    assert cluster.stream("n1", "k", r=1) == BIG
+
+
+def test_corrupt_copies_and_hints_of_a_fallback_are_repaired() -> None:
+    """The owner still gets its record."""
+    cluster = TestCluster(4)
+    a, _, c, d = cluster.ranking("k")
+    cluster.put_without(c, a, "k", b"x")
+    node = cluster.nodes[d]
+    assert node.records.hints.counts == {c: 1}
+    node.damage("k", "held")
+    hint = next(iter(node.engine.tables["hints"].values))
+    rotten = bytearray(node.engine.tables["hints"].values[hint])
+    rotten[-1] ^= 1
+    node.engine.tables["hints"].set(hint, bytes(rotten))
+    cluster.scrub(d)
+    assert node.corrupt == ["hint", "record"]
+    cluster.heal(c)
+    cluster.hand_off()
+    assert cluster.hints() == {}
+    assert [v.body for v in cluster.nodes[c].owned("k").versions] == [b"x"]
+
+
+def test_a_corrupt_hint_without_a_record_is_deleted() -> None:
+    """Otherwise its target would wait for it for ever."""
+    cluster = filled(1)
+    node = cluster.nodes["n1"]
+    cluster.wait(node.records.store_hint("n2", node.buckets.get("b").bucket_id, b"never written"))
+    (row,) = node.engine.tables["hints"].values
+    node.engine.tables["hints"].set(row, b"\x02rotten")
+    cluster.scrub("n1")
+    assert node.records.hints.counts == {}
+    assert node.engine.tables["hints"].keys == []
+
+
+def test_a_pass_is_spread_over_half_of_the_interval() -> None:
+    """So clients do not notice it, although the disk could be read within seconds."""
+    cluster = filled()
+    scrub = scrub_of(cluster)
+    began = cluster.clock.seconds()
+    while scrub.passes < 1:
+        cluster.run(scrub.step())
+        cluster.pass_time(1.0)
+    took = cluster.clock.seconds() - began
+    assert 0.25 * SCRUB_INTERVAL_S < took < 0.75 * SCRUB_INTERVAL_S
+
+
+def test_a_pass_ends_in_time_although_the_node_keeps_much_for_others() -> None:
+    """These copies do not count as files of this node."""
+    cluster = TestCluster(2, n=1)
+    scrub = scrub_of(cluster)
+    key = next(key for key in map(str, range(99)) if cluster.ranking(key)[0] == "n2")
+    cluster.put_without("n2", "n1", key, body_of(6 * CHUNK_BYTES))
+    began = cluster.clock.seconds()
+    while scrub.passes < 1:
+        cluster.run(scrub.step())
+        cluster.pass_time(10.0)
+    assert cluster.clock.seconds() - began < 0.75 * SCRUB_INTERVAL_S
+
+
+def test_a_hurried_scrub_keeps_to_its_highest_rate() -> None:
+    """The rate is a megabyte a second, however often it takes a step."""
+    cluster = filled()
+    scrub = scrub_of(cluster)
+    scrub.is_hurried = lambda: True
+    began = cluster.clock.seconds()
+    while scrub.passes < 1:
+        cluster.run(scrub.step())
+        cluster.pass_time(0.05)
+        done = scrub.progress()[0]
+        assert done <= SCRUB_BYTES_PER_S * (cluster.clock.seconds() - began) + CHUNK_BYTES
+    assert cluster.clock.seconds() - began >= (len(BIG) - CHUNK_BYTES) / SCRUB_BYTES_PER_S
+
+
+def test_the_scrub_leaves_most_of_a_slow_disks_time_to_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each small file takes the disk long, although it has few bytes."""
+    cluster = filled()
+    scrub = scrub_of(cluster)
+    records = cluster.nodes["n1"].records
+    reading = 0.0
+
+    def read_slowly(read: Any) -> Any:
+        nonlocal reading
+        reading += 0.02
+        return deferLater(cluster.clock, 0.02, read)
+
+    monkeypatch.setattr(Preloader, "is_needed", True)
+    monkeypatch.setattr(records.preloader, "run", read_slowly)
+    began = cluster.clock.seconds()
+    while scrub.passes < 1:
+        cluster.run(scrub.step())
+        cluster.pass_time(0.05)
+    assert 0 < reading <= SLOW_PART * (cluster.clock.seconds() - began) + 0.02
+
+
+def test_the_scrub_does_not_catch_up_after_a_pause() -> None:
+    """A node that was stopped for an hour must not verify an hour's data at once."""
+    cluster = filled()
+    scrub = scrub_of(cluster)
+    scrub.is_hurried = lambda: True
+    assert cluster.run(scrub.step())
+    cluster.pass_time(SCRUB_INTERVAL_S / 2)
+    before = scrub.progress()[0]
+    cluster.run(scrub.step())
+    assert scrub.progress()[0] - before <= SCRUB_BYTES_PER_S + CHUNK_BYTES
+
+
+def test_the_next_pass_starts_after_the_interval_and_not_before() -> None:
+    cluster = filled()
+    scrub = scrub_of(cluster)
+    began = cluster.clock.seconds()
+    cluster.scrub("n1")
+    done = scrub.progress()[0]
+    cluster.pass_time(began + SCRUB_INTERVAL_S - 1 - cluster.clock.seconds())
+    assert not cluster.run(scrub.step())
+    assert scrub.progress()[0] == done
+    cluster.pass_time(2)
+    cluster.run(scrub.step())
+    cluster.pass_time(60)
+    cluster.run(scrub.step())
+    assert scrub.progress()[0] > done
+
+
+def test_the_scrub_continues_after_a_restart_where_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Records that were verified before are left to the next pass."""
+    monkeypatch.setattr(scrub_module, "WRITE_DOWN_S", 0.1)
+    monkeypatch.setattr(scrub_module, "ROWS_MAX", 3)
+    monkeypatch.setattr(scrub_module, "STEP_BYTES", 4096)
+    cluster = filled(20)
+    node = cluster.nodes["n1"]
+    while node.upkeep.scrub._place.part < 1 or node.upkeep.scrub._place.key < b"k010":
+        cluster.run(node.upkeep.scrub.step())
+        cluster.pass_time(0.2)
+    again = cluster.restart("n1")
+    assert again.upkeep.scrub._place.key >= b"k007"
+    again.damage("k001")
+    again.damage("k018")
+    cluster.scrub("n1")
+    assert again.corrupt == ["record"]
+    cluster.scrub("n1")
+    assert again.corrupt == ["record"] * 2
+
+
+def test_a_chunk_without_a_record_is_deleted_after_some_time() -> None:
+    """Until then, an upload may still name it."""
+    cluster = filled(1)
+    node, scrub = cluster.nodes["n1"], scrub_of(cluster)
+    scrub.orphan_s = 2.5 * SCRUB_INTERVAL_S
+    kept = set(node.chunks.stored)
+    left = orphan(cluster, b"left behind")
+    for _ in range(3):
+        cluster.scrub("n1")
+        assert left in node.chunks.stored
+    cluster.scrub("n1")
+    assert set(node.chunks.stored) == kept
+
+
+def test_writing_an_unused_chunk_again_restarts_its_time() -> None:
+    """Another upload of the same content has begun."""
+    cluster = filled(1)
+    node, scrub = cluster.nodes["n1"], scrub_of(cluster)
+    scrub.orphan_s = 1.5 * SCRUB_INTERVAL_S
+    digest = orphan(cluster, b"again")
+    cluster.scrub("n1", 2)
+    orphan(cluster, b"again")
+    cluster.scrub("n1", 2)
+    assert digest in node.chunks.stored
+    cluster.scrub("n1")
+    assert digest not in node.chunks.stored
+
+
+def test_a_long_upload_keeps_its_chunks() -> None:
+    cluster = filled(1)
+    node, scrub = cluster.nodes["n1"], scrub_of(cluster)
+    scrub.orphan_s = 3.5 * SCRUB_INTERVAL_S
+    digest = orphan(cluster, b"first chunk")
+    cluster.scrub("n1", 3)
+    made = draft("upload", b"", digest)
+    bucket_id = node.buckets.get("b").bucket_id
+    cluster.wait(
+        node.records.store_client_write(bucket_id, b"big", made, actor="n1", stamp=1, context=None)
+    )
+    cluster.scrub("n1", 3)
+    assert digest in node.chunks.stored
+    assert scrub._orphans == {}
+
+
+def test_lost_reference_counts_of_chunks_are_restored() -> None:
+    """Otherwise the next start would delete the chunks."""
+    cluster = filled(1)
+    node = cluster.nodes["n1"]
+    before = dict(node.chunks.stored)
+    for digest in before:
+        node.engine.tables["refs"].set(digest, None)
+    cluster.scrub("n1")
+    again: TestNode = cluster.restart("n1")
+    assert again.chunks.stored == before
+
+
+def test_a_step_of_the_scrub_reads_a_limited_number_of_rows(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """So it does not block the reactor. No row is left out or read twice."""
+    monkeypatch.setattr(scrub_module, "ROWS_MAX", 7)
+    cluster = TestCluster(1, n=1)
+    for i in range(50):
+        cluster.put("n1", f"k{i}", b"x")
+    cluster.put("n1", "k" * 470, b"x")
+    cluster.put("n1", "k" * 470 + "z", b"x")
+    seen: list[int] = []
+    scrub_of(cluster).verified = seen.append
+    cluster.scrub("n1")
+    assert sum(seen) == 52
+    assert max(seen) == 7

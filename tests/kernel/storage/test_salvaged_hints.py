@@ -1,0 +1,74 @@
+"""After a rebuild of its store, a node has a hint for each copy that it keeps for others."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.disk.lmdb_file import Gap
+from dynamo.kernel.storage.records import hints, row_keys
+from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
+from dynamo.kernel.storage.salvage.replacement import Circumstances, finish_store
+from dynamo.sim.world.memory_engine import MemoryEngine
+from tests.support.cluster import TestCluster
+
+BODY = b"b" * 5000
+LONG_KEY = "k" * (row_keys.SEGMENT + 10)
+
+
+def held_copy(key: str) -> tuple[TestCluster, str, str]:
+    """Return a cluster, an owner that has missed a write, and the node that keeps it."""
+    cluster = TestCluster(4)
+    owner, writer, _, holder = cluster.ranking(key)
+    cluster.put_without(owner, writer, key, BODY)
+    cluster.heal()
+    assert cluster.hints() == {holder: {owner: 1}}
+    return cluster, owner, holder
+
+
+def rebuild(cluster: TestCluster, name: str, damaged: str, is_lost) -> None:
+    """Restart a node on a store that was rebuilt without some rows of one table."""
+    tables, engine = cluster.nodes[name].engine.tables, MemoryEngine()
+    rebuilt = Rebuild(None, engine, is_alone=False, copies=3)
+    for table, rows in tables.items():
+        for row in rows.keys if table not in DERIVED else ():
+            if table == damaged and is_lost(row):
+                rebuilt.gaps[table].append(Gap(row, row + b"\0", "its page is lost"))
+            elif table == "meta":
+                rebuilt.meta[row] = rows.values[row]
+            else:
+                engine.tables[table].set(row, rows.values[row])
+    assert rebuilt.gaps[damaged]
+    given = Circumstances(damage="", is_alone=False, copies=3, actor_epoch=1 << 30, facts={})
+    finish_store(rebuilt, given)
+    tables.update(engine.tables)
+    view = cluster.restart(name).view
+    view.layout = Layout(1, 1, view.ring.members)
+
+
+@pytest.mark.parametrize(
+    ("key", "table", "is_lost"),
+    [
+        ("k", "hints", lambda row: True),
+        (LONG_KEY, "hints", lambda row: True),
+        ("k", "meta", lambda row: row.startswith(hints.TARGET_PREFIX)),
+        (LONG_KEY, "held", lambda row: row.endswith(row_keys.MARK)),
+    ],
+    ids=["the hint", "the hint of a long key", "the name of its target", "the marker of its key"],
+)
+def test_a_copy_reaches_its_owner_and_goes_although_a_row_was_lost(key, table, is_lost) -> None:
+    cluster, owner, holder = held_copy(key)
+    rebuild(cluster, holder, table, is_lost)
+    node = cluster.nodes[holder]
+    assert cluster.run(node.hinted_handoff.step())
+    assert [version.body for version in cluster.nodes[owner].owned(key).siblings()] == [BODY]
+    assert cluster.hints() == {}
+    for left in ("held", "hints", "bodies"):
+        assert not any(data for _, data in node.engine.view().scan(left, b""))
+
+
+def test_a_hint_goes_if_its_record_is_lost() -> None:
+    cluster, _, holder = held_copy("k")
+    rebuild(cluster, holder, "held", lambda row: True)
+    assert cluster.hints() == {}
+    assert not list(cluster.nodes[holder].engine.view().scan("hints", b""))

@@ -1,0 +1,83 @@
+"""Tests that the wire and the store change only under a new number. CONTRIBUTING.md says how."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections import Counter
+from pathlib import Path
+
+from dynamo.kernel.peers.older_peers import SINCE
+from dynamo.kernel.storage.state.store_format import FORMATS
+from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
+from tests.support.formats import describe_formats
+
+TABLE = Path(__file__).with_name("formats.txt")
+RELEASED = {
+    "protocol 1": "8887d0e0db3b8722",
+    "protocol 2": "91f2c37d51adfe1d",
+    "format 3": "b6ce3a9a226f5d73",
+    "protocol 3": "1edbda819bd1dd48",
+    "format 4": "260f8fe0bf2862e1",
+    "protocol 4": "3e5c1b7ed5df306d",
+    "format 5": "f29ca60e71028262",
+}
+"""The hash of each part of the table that a release has. Only a new name for a class or a field may
+change one."""
+
+
+def read_table() -> dict[str, list[str]]:
+    """Return the lines of the table under each heading, such as "protocol 2"."""
+    parts = re.split(r"^\[(.+)\]$", TABLE.read_text(), flags=re.MULTILINE)[1:]
+    return {
+        name: text.strip().splitlines() for name, text in zip(parts[::2], parts[1::2], strict=True)
+    }
+
+
+def test_the_table_has_every_tag_and_field() -> None:
+    listed, found = {line for lines in read_table().values() for line in lines}, describe_formats()
+    assert sorted(listed - found) == [], "Other releases rely on these. Add something new instead."
+    assert sorted(found - listed) == [], f"Add these to {TABLE.name}, under a number not released."
+
+
+def test_released_numbers_keep_their_meaning() -> None:
+    table = read_table()
+    hashes = {
+        name: hashlib.sha256("\n".join(sorted(table[name])).encode()).hexdigest()[:16]
+        for name in RELEASED
+    }
+    assert hashes == RELEASED
+
+
+def test_the_code_has_each_number_of_the_table() -> None:
+    known = {f"protocol {version}" for version in range(1, SPEAKS[1] + 1)}
+    assert set(read_table()) <= known | {f"format {number}" for number in FORMATS}
+
+
+def test_no_tag_has_two_meanings() -> None:
+    """Version 2 has reused tags of version 1. That must not happen again."""
+    lines = [line for name, part in read_table().items() if name != "protocol 1" for line in part]
+    tags = Counter(re.findall(r" is ((?:request|reply|datagram) \d+)$", "\n".join(lines), re.M))
+    assert len(tags) > 40
+    assert [tag for tag, count in tags.items() if count > 1] == []
+
+
+def test_a_field_that_is_added_later_is_optional() -> None:
+    """Older nodes and older rows do not have it."""
+    earlier: set[str] = set()
+    for lines in read_table().values():
+        fields = [line for line in lines if ": " in line and line.partition(".")[0] in earlier]
+        assert [line for line in fields if not line.endswith(", optional")] == []
+        earlier |= {re.split(r"[. ]", line)[0] for line in lines}
+
+
+def test_later_requests_are_not_sent_to_older_members() -> None:
+    wanted = {
+        line.partition(" ")[0]: int(name.split()[1])
+        for name, lines in read_table().items()
+        for line in lines
+        if " is request " in line and int(name.split()[1]) > RESERVED_DOTS
+    }
+    assert {
+        kind.__name__: since for kind, since in SINCE.items() if since > RESERVED_DOTS
+    } == wanted

@@ -1,0 +1,85 @@
+"""The log from which each client gets the events that it has not seen."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.ops.events.event_log import Event, EventLog
+
+Step = tuple[str, int]
+STEPS = st.lists(st.tuples(st.sampled_from(("happen", "set", "remove", "read")), st.integers(0, 3)))
+
+
+class Reader:
+    """A client that keeps the states it was sent, and begins anew if it has to."""
+
+    def __init__(self) -> None:
+        self.seen = 0
+        self.states: dict[bytes, bytes] = {}
+        self.happenings: list[bytes] = []
+        self.resets = 0
+
+    def read(self, log: EventLog) -> None:
+        events = log.after(self.seen)
+        if events is None:
+            self.resets += 1
+            self.states, events = {}, log.states()
+        for event in events:
+            name, _, value = event.data.partition(b"=")
+            if event.kind == "state":
+                self.states[name] = value
+            else:
+                self.happenings.append(event.data)
+        self.seen = log.last
+
+
+@given(STEPS)
+def test_a_client_that_reads_now_and_then_knows_the_present_states(steps: list[Step]) -> None:
+    """It gets each happening once and in order, unless it has to begin anew."""
+    log, reader, states = EventLog(kept=5), Reader(), dict[bytes, bytes]()
+    happened: list[bytes] = []
+    for count, (step, number) in enumerate([*steps, ("read", 0)]):
+        name, value = b"%d" % number, b"%d" % count
+        if step == "happen":
+            happened.append(value)
+            log.add_happening("happened", value)
+        elif step == "set":
+            states[name] = value
+            log.set_state("state", str(number), name + b"=" + value)
+        elif step == "remove":
+            states.pop(name, None)
+            log.remove_state("state", str(number))
+        else:
+            reader.read(log)
+            assert reader.states == states
+    if reader.resets:
+        assert set(reader.happenings) <= set(happened)
+        assert reader.happenings == sorted(reader.happenings, key=int)
+    else:
+        assert reader.happenings == happened
+
+
+def test_a_state_that_did_not_change_is_no_event() -> None:
+    log = EventLog()
+    log.set_state("members", "n1", b"alive")
+    log.set_state("members", "n1", b"alive")
+    log.remove_state("members", "n2")
+    assert (log.last, log.after(1)) == (1, [])
+
+
+def test_only_the_latest_happenings_are_kept() -> None:
+    """A client that misses an older one has to begin anew."""
+    log = EventLog(kept=2)
+    for number in range(1, 5):
+        log.add_happening("happened", b"%d" % number)
+    latest = [Event(4, "happened", b"4"), Event(3, "happened", b"3")]
+    assert log.latest_happenings(10) == latest
+    assert log.latest_happenings(1) == latest[:1]
+    assert log.after(2) == latest[::-1]
+    assert log.after(1) is None
+
+
+def test_a_number_from_the_future_is_unknown() -> None:
+    assert EventLog().after(1) is None
+    assert EventLog().after(-1) is None

@@ -1,0 +1,231 @@
+"""The rules by which a node reports problems."""
+
+from __future__ import annotations
+
+from shlex import split
+from typing import Any
+
+import attrs
+import pytest
+
+from dynamo.ops.problems.rules.cluster_rules import find_problems
+from dynamo.ops.problems.rules.snapshot import DiskState, Neighbour, Partitions, Problem, Snapshot
+
+WELL = Snapshot(
+    name="n1",
+    api="127.0.0.1:8001",
+    copies=3,
+    needed=2,
+    members=4,
+    alive=4,
+    partitions=Partitions(64),
+    neighbours=(Neighbour(name="n2"), Neighbour(name="n3")),
+    disk=DiskState(where="/data"),
+)
+
+
+def found(**changes: Any) -> list[Problem]:
+    """Return the problems of a healthy cluster after these changes."""
+    return find_problems(attrs.evolve(WELL, **changes))
+
+
+def on_disk(**changes: Any) -> list[Problem]:
+    return found(disk=attrs.evolve(WELL.disk, **changes))
+
+
+def neighbour(**changes: Any) -> list[Problem]:
+    return found(neighbours=(attrs.evolve(WELL.neighbours[0], **changes), WELL.neighbours[1]))
+
+
+def test_a_healthy_cluster_has_no_problems() -> None:
+    """Small clock differences and a disk that fills slowly do not count as problems."""
+    assert found() == []
+    assert neighbour(clock_ahead_s=0.9) == []
+    assert on_disk(full_in_s=8 * 86400.0) == []
+
+
+CASES: list[tuple[list[Problem], str, str, bool, str]] = [
+    (on_disk(faults=("It burns.",)), "disk_fails", "bad", True, "The disk of n1 fails: It burns."),
+    (on_disk(silent_s=11.0), "disk_hangs", "bad", True, "The disk of n1 does not answer."),
+    (on_disk(full=True), "disk_full", "bad", True, "The disk of n1 is full."),
+    (on_disk(full_in_s=7200.0), "disk_fills", "warn", False, "full in 2 hours"),
+    (on_disk(restored=1), "folders_missing", "note", False, "Folders disappeared from /data"),
+    (on_disk(lost=2), "files_lost", "bad", False, "2 files on n1 are damaged"),
+    (on_disk(damaged=3), "copies_damaged", "warn", False, "3 copies on the disk of n1"),
+    (found(joined=False, why_not_joined="So."), "not_joined", "warn", True, "So."),
+    (
+        found(joined=False, mismatch=True, why_not_joined="So."),
+        "configuration_differs",
+        "bad",
+        True,
+        "So.",
+    ),
+    (found(role="joining"), "joining", "note", True, "n1 is joining. It copies"),
+    (found(role="leaving"), "leaving", "note", True, "n1 is leaving. It hands over"),
+    (
+        found(alive=1, silent=("n2", "n3")),
+        "quorum_lost",
+        "bad",
+        True,
+        "A read or write needs 2 nodes, and only 1 node is up. Away: n2 and n3.",
+    ),
+    (
+        found(partitions=Partitions(60, 0, 4)),
+        "partitions_unreadable",
+        "bad",
+        False,
+        "About 6 % of all files (4 of 64 partitions) cannot be read now.",
+    ),
+    (
+        found(partitions=Partitions(0, 64)),
+        "copies_missing",
+        "warn",
+        False,
+        "All files have fewer than 3 copies within reach.",
+    ),
+    (neighbour(away_s=1.0), "node_away", "warn", False, "n2 is away. Nothing is refused"),
+    (neighbour(away_s=1.0, liveness="left"), "node_away", "warn", False, "n2 was stopped."),
+    (neighbour(away_s=3600.0), "node_away", "warn", False, "n2 is away, for over an hour."),
+    (neighbour(mismatch="is odd"), "neighbour_differs", "warn", False, "n2 is odd."),
+    (neighbour(refilling=5), "disk_refills", "note", False, "5 partitions are left"),
+    (neighbour(clock_ahead_s=3.0), "clock_off", "warn", False, "n2 is 3 s ahead of the clock"),
+    (found(paused=("scrub",)), "task_paused", "note", False, "scrub is paused"),
+    (found(change_waits=("For n2.",)), "change_waits", "note", False, "waits. For n2."),
+    (
+        found(tombstones=7, tombstones_wait="n2 must be there"),
+        "tombstones_wait",
+        "note",
+        False,
+        "7 deleted files still take some room: n2 must be there.",
+    ),
+    (neighbour(undelivered=3), "hints_stay", "warn", False, "n1 cannot hand over 3 writes that n2"),
+    (neighbour(udp_blocked=True), "udp_blocked", "warn", False, "over TCP, but not over UDP"),
+    (
+        found(releases={"0.2": ("n3",), "": ("n1", "n2")}),
+        "releases_mixed",
+        "note",
+        False,
+        "over a day: an older one (n1 and n2), 0.2 (n3).",
+    ),
+    (
+        found(crowded={"b/k": 11, "b/cat": 17, "b/dog": 12}),
+        "many_versions",
+        "warn",
+        False,
+        "The file b/cat has 17 versions that do not know of each other. 2 other files have over",
+    ),
+    (found(flooded_at="[::]:7001"), "gossip_flooded", "warn", False, "arrive at [::]:7001 than n1"),
+    (found(open_at="0.0.0.0:7001"), "open_to_strangers", "warn", False, "reaches 0.0.0.0:7001"),
+    (found(open_to_clients=True), "open_to_clients", "warn", False, "reaches 127.0.0.1:8001"),
+    (
+        found(certificates_end_s={"clients": 9e5}),
+        "certificate_ends",
+        "warn",
+        False,
+        "ends in 10 days",
+    ),
+    (
+        found(certificates_end_s={"other nodes": -1.0}),
+        "member_certificate_ends",
+        "warn",
+        False,
+        "has ended",
+    ),
+    (found(log_fault="no room"), "log_fails", "warn", False, "cannot be written: no room"),
+]
+
+
+@pytest.mark.parametrize(("problems", "code", "severity", "stops", "says"), CASES)
+def test_each_rule_finds_its_problem(
+    problems: list[Problem], code: str, severity: str, stops: bool, says: str
+) -> None:
+    """No other problem is reported, and each one explains what it means."""
+    (problem,) = problems
+    assert (problem.code, problem.severity, problem.stops) == (code, severity, stops)
+    assert says in problem.says
+    assert problem.means.endswith(".")
+
+
+def test_members_of_a_zone_that_die_together_are_reported_once() -> None:
+    """Others of the zone may have been down for long. Members of several zones are a chance."""
+    members = [("n2", "z1", 99.0), ("n3", "z1", 7.0), ("n4", "z1", 5.5), ("n5", "z2", 5.0)]
+    neighbours = tuple(Neighbour(name=n, zone=z, died_s=s) for n, z, s in members)
+    (problem,) = found(neighbours=neighbours)
+    assert (problem.code, problem.about) == ("zone_away", "z1")
+    assert problem.says == "n3 and n4 of zone z1 went away at the same moment."
+    assert found(neighbours=neighbours[2:]) == []
+
+
+def test_hints_for_a_node_that_is_down_are_reported() -> None:
+    """The report also has a command that removes the node. It works for any name."""
+    (problem,) = neighbour(name="it's", away_s=5.0, kept=412, keepers=("n1", "n4"))
+    assert problem.means == "412 writes are kept for it on n1 and n4."
+    command = problem.do[1].command
+    assert split(command) == ["dynamo", "ring", "remove", "it's", "--node", "127.0.0.1:8001"]
+
+
+@pytest.mark.parametrize(
+    ("count", "share"), [(1, "0.1 %"), (99, "10 %"), (545, "53 %"), (1023, "99 %")]
+)
+def test_a_share_of_the_files_is_a_number_that_people_read(count: int, share: str) -> None:
+    (problem,) = found(partitions=Partitions(1024 - count, count))
+    assert problem.says.startswith(f"About {share} of all files")
+
+
+def test_a_member_whose_copies_no_other_could_take_is_replaced_and_not_removed() -> None:
+    away = (Neighbour(name="n2", away_s=5.0), Neighbour(name="n3"))
+    few = attrs.evolve(WELL, members=3, alive=2, silent=("n2",), partitions=Partitions(0, 64))
+    problems = {p.code: p for p in find_problems(attrs.evolve(few, neighbours=away))}
+    command = problems["node_away"].do[1].command
+    assert command == "dynamo ring replace n2 --node 127.0.0.1:8001"
+    away += (Neighbour(name="n4", away_s=5.0),)
+    half = attrs.evolve(few, members=4, silent=("n2", "n4"), neighbours=away)
+    gone = [p.do[1] for p in find_problems(half) if p.code == "node_away"]
+    assert [remedy.command.split()[2] for remedy in gone] == ["replace"] * 2, "no majority is left"
+    assert all("would be lost" in remedy.text for remedy in gone)
+
+
+def test_commands_fit_a_node_that_talks_tls() -> None:
+    safe = attrs.evolve(WELL, has_tls=True, paused=("scrub",))
+    (paused,) = find_problems(safe)
+    assert 'Bearer $DYNAMO_ADMIN_TOKEN" https://127.0.0.1:8001/v1/' in paused.do[0].command
+    away = find_problems(attrs.evolve(safe, neighbours=(Neighbour(name="n2", away_s=5.0),)))
+    assert away[0].do[1].command.endswith(" --node https://127.0.0.1:8001")
+
+
+def test_a_node_that_is_down_is_not_called_harmless_while_reads_fail() -> None:
+    problems = found(alive=1, silent=("n2", "n3"), neighbours=(Neighbour(name="n2", away_s=1.0),))
+    assert [problem.code for problem in problems] == ["quorum_lost", "node_away"]
+    assert problems[1].says == "n2 is away."
+
+
+def test_the_clock_that_differs_from_all_others_is_the_wrong_one() -> None:
+    """If two neighbours agree with each other, this node's clock is more likely wrong."""
+    ahead = tuple(Neighbour(name=name, clock_ahead_s=60.0) for name in ("n2", "n3"))
+    (problem,) = found(neighbours=ahead)
+    assert (problem.about, problem.says) == ("n1", "The clock of n1 is 60 s behind the others.")
+
+
+def test_the_worst_problem_comes_first() -> None:
+    problems = found(paused=("scrub",), open_at="x:1", disk=DiskState(full=True, lost=1))
+    assert [p.code for p in problems] == [
+        "disk_full",
+        "files_lost",
+        "open_to_strangers",
+        "task_paused",
+    ]
+
+
+def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
+    problems = find_problems(Snapshot(name="n1", joined=False, disk=DiskState(full=True)))
+    assert [(problem.code, len(problem.do)) for problem in problems] == [
+        ("disk_full", 1),
+        ("not_joined", 0),
+    ]
+
+
+def test_a_member_that_may_have_the_only_copy_is_not_called_harmless() -> None:
+    away = (Neighbour(name="n2", away_s=5.0),)
+    (problem,) = find_problems(attrs.evolve(WELL, neighbours=away, copies_least=1))
+    assert "nothing is lost" not in problem.says
+    assert "would be lost" in problem.do[1].text

@@ -1,0 +1,522 @@
+"""The HTTP API for ring changes: plans, and requests to leave or to remove a member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from dynamo.errors import NoSuchMember, NotReady, Refused
+from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.http.site import site
+from dynamo.kernel.interfaces import Liveness, MemberStatus, RingChangeStatus
+from dynamo.kernel.ring.layout.change_plan import Held, Rates, plan
+from dynamo.kernel.ring.layout.data_requirements import Moving
+from dynamo.kernel.ring.layout.layout import Layout, with_member, without
+from dynamo.kernel.ring.recovery import Progress
+from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.cluster.operator_api import OperatorApi
+from dynamo.ops.cluster.ring_api import RingApi, change_json
+from tests.support.cluster_node import ScriptedVersions
+from tests.support.http import Client, Response, logged_errors  # noqa: F401
+
+PARTITIONS = 64
+NAMES = "abcd"
+OBJECTS, BYTES = 64_000, 48 * 10**6
+
+
+class View:
+    """The members a to d. All are healthy and report the same amount of data."""
+
+    name = "a"
+    protocol = ScriptedVersions()
+    second_ring: Ring | None = None
+
+    def __init__(self) -> None:
+        self.ring = Ring([RingMember(n, "z1") for n in NAMES], PARTITIONS, 3)
+        self.layout = Layout(7, 1, self.ring.members)
+        self.words: dict[str, Liveness] = dict.fromkeys(NAMES, "alive")
+        self.joiners: dict[str, RingMember] = {}
+        self.refilled: tuple[str, ...] = ()
+        self.says = dict.fromkeys(NAMES, (OBJECTS, BYTES))
+        self.refreshed = 0
+
+    async def refresh(self) -> None:
+        self.refreshed += 1
+
+    def members(self) -> list[MemberStatus]:
+        members = {m.name: m for m in self.ring.members} | self.joiners
+        return [self._status(members[name]) for name in sorted(members)]
+
+    def _status(self, member: RingMember) -> MemberStatus:
+        joins = member.name in self.joiners
+        objects, size = self.says.get(member.name, (0, 0))
+        progress = Progress(0, 9, 0, 0.0, None) if member.name in self.refilled else None
+        return MemberStatus(
+            name=member.name,
+            api="",
+            cluster="",
+            zone=member.zone,
+            weight=member.weight,
+            liveness=self.words.get(member.name, "alive"),
+            role="joining" if joins else "active",
+            incarnation=1,
+            objects=objects,
+            bytes=size,
+            hints=0,
+            refill=progress,
+        )
+
+
+class Changer:
+    """The port that changes the ring. It records each call, and raises `fails`."""
+
+    def __init__(self) -> None:
+        self.calls: list[tuple[Any, ...]] = []
+        self.fails: Exception | None = None
+        self.behind = ""
+
+    def acked_layout(self, name: str) -> int:
+        return 0 if name in self.behind else 99
+
+    def missing_members(self) -> list[str]:
+        return []
+
+    def waits_for(self) -> list[str]:
+        return [f"{name} is late." for name in self.behind]
+
+    def report_synced(self, version: int) -> None: ...
+
+    async def leave(self, *, force: bool = False) -> Layout:
+        return self._called("leave", force)
+
+    async def cancel_leave(self) -> Layout:
+        self._called("stay")
+        return Layout(9, 1, (RingMember("a"),))
+
+    async def remove(self, name: str, *, force: bool = False) -> Layout:
+        return self._called("remove", name, force)
+
+    def _called(self, *call: Any) -> Layout:
+        self.calls.append(call)
+        if self.fails is not None:
+            raise self.fails
+        return Layout(8, 1, (RingMember("a"), RingMember("b")), (RingMember("a"),), True)
+
+
+class Desk:
+    """A client of the API. A plan is computed when the test calls `work`."""
+
+    def __init__(self, *, static: bool = False) -> None:
+        self.view, self.changer = View(), Changer()
+        self.underway = RingChangeStatus()
+        self.asked: list[tuple[Callable[[], Any], Deferred[Any]]] = []
+        view: Any = self.view
+        changer = None if static else self.changer
+        face = RingApi(view, changer, lambda: self.underway, self._aside, 3)
+        self.site = site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100_000)
+        self.client = Client(self.site)
+
+    def _aside(self, call: Callable[[], Any]) -> Deferred[Any]:
+        self.asked.append((call, Deferred()))
+        return self.asked[-1][1]
+
+    def work(self) -> None:
+        call, answer = self.asked.pop(0)
+        answer.callback(call())
+
+    def plan(self, query: str) -> Response:
+        """Ask for a plan, and compute it if the request was accepted."""
+        already = len(self.client.responses())
+        self.client.send(b"GET /v1/ring/plan?" + query.encode() + b" HTTP/1.1\r\nHost: n\r\n\r\n")
+        if self.asked:
+            assert len(self.client.responses()) == already
+            self.work()
+        return self.client.responses()[already]
+
+    def post(self, path: str, body: bytes = b"") -> Response:
+        return self.client.ask("POST", f"/v1/cluster/{path}", body)
+
+
+HELD = {name: Held(OBJECTS, BYTES) for name in NAMES}
+RATES = Rates(2000, 32 * 2**20)
+
+
+def expected(view: View, members: tuple[RingMember, ...], alive: str = "abcde", **more: Any) -> Any:
+    given: dict[str, Any] = {"held": HELD, "rates": RATES, "limit": 10**6, **more}
+    return plan(view.ring, members, alive=set(alive), **given)
+
+
+@pytest.mark.parametrize(
+    ("query", "member"),
+    [
+        ("join=e", RingMember("e", "z1", 1.0)),
+        ("join=e&zone=z2&weight=1.5", RingMember("e", "z2", 1.5)),
+        ("weight=b:2", RingMember("b", "z1", 2.0)),
+        ("weight=b:0.25", RingMember("b", "z1", 0.25)),
+        ("zone=b:z%202", RingMember("b", "z 2", 1.0)),
+        ("leave=b", None),
+    ],
+)
+def test_a_plan_lists_the_moves_to_the_next_ring(query: str, member: RingMember | None) -> None:
+    """Sizes are those that the members report at that moment."""
+    desk = Desk()
+    told = desk.plan(query)
+    members = desk.view.ring.members
+    wanted = with_member(members, member) if member is not None else without(members, "b")
+    made = expected(desk.view, wanted)
+    assert (told.status, desk.view.refreshed) == (200, 1)
+    assert told.json() == {
+        "moves": [
+            {"partition": m.partition, "from": m.source, "to": m.target, "bytes": m.bytes}
+            for m in made.moves
+        ],
+        "more": 0,
+        "bytes": made.bytes,
+        "lowest_copies": 3,
+        "seconds": made.seconds,
+        "moved_share": round(made.moved_share, 6),
+        "ideal_share": round(made.ideal_share, 6),
+        "moved_to_ideal": round(made.ratio, 3) if made.ratio is not None else None,
+        "ring_version": {"now": desk.view.ring.version, "then": made.then},
+        "why_not": None,
+    }
+    assert made.moves
+    assert made.bytes > 0
+
+
+def test_a_plan_for_a_joining_node_uses_the_zone_and_weight_it_announces() -> None:
+    """Gossip knows them before the node is in the ring."""
+    desk = Desk()
+    desk.view.joiners["e"] = RingMember("e", "z9", 2.0)
+    told = desk.plan("join=e").json()
+    wanted = (*desk.view.ring.members, RingMember("e", "z9", 2.0))
+    assert told["ring_version"]["then"] == Ring(wanted, PARTITIONS, 3).version
+    assert told["bytes"] == expected(desk.view, wanted).bytes
+
+
+def test_a_plan_to_remove_a_dead_member_copies_only_from_the_others() -> None:
+    """One copy is missing until the change ends, and another one is not complete."""
+    desk = Desk()
+    desk.view.words["d"] = "dead"
+    desk.view.refilled = ("c",)
+    desk.view.says |= {"c": (3, 3), "d": (0, 0)}
+    told = desk.plan("remove=d").json()
+    held = {name: HELD[name] for name in "ab"}
+    made = expected(desk.view, desk.view.ring.members[:3], "abc", held=held)
+    assert {move["from"] for move in told["moves"]} == set("abc")
+    assert (told["bytes"], told["seconds"]) == (made.bytes, made.seconds)
+    assert (told["lowest_copies"], told["why_not"]) == (1, None)
+
+
+def test_a_plan_says_why_its_change_would_be_refused() -> None:
+    """The text is that of the refusal."""
+    desk = Desk()
+    told = desk.plan("remove=d").json()
+    assert told["moves"]
+    assert told["why_not"].startswith("d is up. Let it leave")
+    assert desk.plan("leave=d").json()["why_not"] is None
+    three = without(desk.view.ring.members, "d")
+    desk.view.ring = Ring(three, PARTITIONS, 3)
+    desk.view.layout = Layout(9, 1, desk.view.ring.members)
+    assert "add a node first" in desk.plan("leave=c").json()["why_not"]
+
+
+def test_a_plan_during_a_change_starts_from_the_next_ring() -> None:
+    desk = Desk()
+    members = desk.view.ring.members
+    e, f = RingMember("e", "z1"), RingMember("f", "z1")
+    desk.view.layout = Layout(8, 1, members, (*members, e), True)
+    then = desk.plan("join=f").json()["ring_version"]["then"]
+    assert then == Ring((*members, e, f), PARTITIONS, 3).version
+    assert desk.plan("join=e").json()["code"] == "already_member"
+    desk.view.layout = Layout(9, 1, members, (*members, e), False)
+    assert "almost finished" in desk.plan("join=f").json()["why_not"]
+
+
+def test_a_plan_needs_no_layout() -> None:
+    """A cluster with a fixed list of members has only a ring."""
+    desk = Desk()
+    desk.view.layout = Layout()
+    told = desk.plan("leave=b").json()
+    wanted = without(desk.view.ring.members, "b")
+    assert told["ring_version"]["then"] == Ring(wanted, PARTITIONS, 3).version
+
+
+def test_the_number_of_listed_moves_can_be_limited() -> None:
+    """The totals still cover all moves."""
+    desk = Desk()
+    whole, short = desk.plan("join=e").json(), desk.plan("join=e&limit=3").json()
+    assert short["moves"] == whole["moves"][:3]
+    assert short["more"] == len(whole["moves"]) - 3 > 0
+    assert {**short, "moves": 0, "more": 0} == {**whole, "moves": 0, "more": 0}
+
+
+def test_the_expected_time_follows_the_present_rate_of_transfers() -> None:
+    """The rate is the average over the receiving nodes."""
+    desk = Desk()
+    rate: dict[str, Any] = {"partition": 1, "bytes": 5, "seconds_left": 1.0, "source": "a"}
+    desk.underway = RingChangeStatus(
+        transfers=(
+            Moving(target="b", bytes_per_second=1000.0, **rate),
+            Moving(target="b", bytes_per_second=3000.0, **rate),
+            Moving(target="c", bytes_per_second=2000.0, **rate),
+        )
+    )
+    told = desk.plan("join=e").json()
+    assert told["seconds"] == pytest.approx(told["bytes"] / 3000, abs=0.1)
+
+
+@pytest.mark.parametrize(
+    ("query", "status", "code"),
+    [
+        ("", 400, "bad_parameter"),
+        ("limit=5", 400, "bad_parameter"),
+        ("join=e&leave=b", 400, "bad_parameter"),
+        ("leave=b&leave=c", 400, "bad_parameter"),
+        ("leave=b&weight=b:2", 400, "bad_parameter"),
+        ("leave=", 400, "bad_parameter"),
+        ("join=e&weight=0", 400, "bad_parameter"),
+        ("join=e&weight=nan", 400, "bad_parameter"),
+        ("join=e&weight=b:2", 400, "bad_parameter"),
+        ("join=e&zone=", 400, "bad_parameter"),
+        ("weight=b:-1", 400, "bad_parameter"),
+        ("weight=b:1e400", 400, "bad_parameter"),
+        ("weight=b", 400, "bad_parameter"),
+        ("weight=:2", 400, "bad_parameter"),
+        ("zone=b", 400, "bad_parameter"),
+        ("join=e&limit=0", 400, "bad_parameter"),
+        ("jion=e", 400, "bad_parameter"),
+        ("leave=x", 404, "no_such_member"),
+        ("remove=x", 404, "no_such_member"),
+        ("weight=x:2", 404, "no_such_member"),
+        ("zone=x:z2", 404, "no_such_member"),
+        ("weight=x:y:2", 404, "no_such_member"),
+        ("join=b", 409, "already_member"),
+    ],
+)
+def test_a_bad_request_for_a_plan_is_refused(query: str, status: int, code: str) -> None:
+    desk = Desk()
+    refused = desk.plan(query)
+    assert (refused.status, refused.json()["code"]) == (status, code)
+    assert refused.json()["detail"].endswith(".")
+
+
+def test_only_one_plan_is_computed_at_a_time() -> None:
+    """This holds even if the client has gone, because the computation cannot be stopped. Its
+    failure is not logged."""
+    desk = Desk()
+    request = b"GET /v1/ring/plan?join=e HTTP/1.1\r\nHost: n\r\n\r\n"
+    for fails in (False, True):
+        first, second = Client(desk.site), Client(desk.site)
+        first.send(request)
+        first.vanish()
+        busy = second.ask("GET", "/v1/ring/plan?join=f")
+        assert (busy.status, busy.json()["code"]) == (503, "overloaded")
+        assert busy.headers["retry-after"] == "1"
+        if fails:
+            desk.asked.pop()[1].errback(ValueError("nobody wants to know"))
+        else:
+            desk.work()
+        assert desk.plan("join=f").status == 200
+
+
+def test_a_path_below_that_of_plans_is_not_taken_for_a_plan() -> None:
+    """A bucket may be named `plan`."""
+    desk = Desk()
+    assert desk.client.ask("GET", "/v1/ring/plan/key").json()["code"] == "no_such_route"
+    assert desk.client.ask("POST", "/v1/ring/plan?join=e", b"").status == 405
+
+
+# Leaving and removing.
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "call"),
+    [
+        ("leave", b"", ("leave", False)),
+        ("leave", b"{}", ("leave", False)),
+        ("leave", b'{"force": true}', ("leave", True)),
+        ("leave", b'{"force": false, "cancel": false}', ("leave", False)),
+        ("leave", b'{"cancel": true}', ("stay",)),
+        ("remove", b'{"name": "c"}', ("remove", "c", False)),
+        ("remove", b'{"name": "c", "force": true}', ("remove", "c", True)),
+    ],
+)
+def test_a_request_to_leave_or_remove_is_accepted(
+    path: str, body: bytes, call: tuple[Any, ...]
+) -> None:
+    """The status is 202 because the change takes a while. The answer says where to follow it."""
+    desk = Desk()
+    begun = desk.post(path, body)
+    assert (begun.status, desk.changer.calls) == (202, [call])
+    told = begun.json()
+    detail = told.pop("detail")
+    stays = call == ("stay",)
+    version, stage = (9, "steady") if stays else (8, "coming")
+    assert told == {"status": "Success", "node": "a", "layout": version, "stage": stage}
+    assert detail.startswith("c leaves" if path == "remove" else "a stays" if stays else "a s")
+    assert "GET /v1/cluster" in detail
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        ("leave", b"{"),
+        ("leave", b"[]"),
+        ("leave", b"\xff"),
+        ("leave", b'{"name": "a"}'),
+        ("leave", b'{"force": 1}'),
+        ("leave", b'{"force": true, "cancel": true}'),
+        ("remove", b""),
+        ("remove", b"{}"),
+        ("remove", b'{"name": 3}'),
+        ("remove", b'{"name": "c", "cancel": true}'),
+    ],
+)
+def test_a_bad_body_is_refused(path: str, body: bytes) -> None:
+    desk = Desk()
+    refused = desk.post(path, body)
+    assert (refused.status, refused.json()["code"]) == (400, "bad_body")
+    assert desk.changer.calls == []
+
+
+@pytest.mark.parametrize("path", ["leave?cancel=true", "remove?name=c"])
+def test_options_in_the_query_are_refused(path: str) -> None:
+    """They belong in the body, and must not be ignored silently."""
+    desk = Desk()
+    refused = desk.post(path, b'{"name": "c"}' if path.startswith("remove") else b"")
+    assert (refused.status, refused.json()["code"]) == (400, "bad_parameter")
+    assert desk.changer.calls == []
+
+
+def test_a_long_body_is_refused() -> None:
+    desk = Desk()
+    refused = desk.post("remove", b'{"name": "%s"}' % (b"x" * 5000))
+    assert (refused.status, desk.changer.calls) == (413, [])
+
+
+@pytest.mark.parametrize("path", ["leave", "remove"])
+@pytest.mark.parametrize(
+    ("error", "status", "code"),
+    [
+        (Refused("not_dead", "c is not dead."), 409, "not_dead"),
+        (NoSuchMember("c"), 404, "no_such_member"),
+        (NotReady("Two of five members agreed in time."), 503, "not_ready"),
+    ],
+)
+def test_a_refused_change_is_answered_with_the_reason(
+    path: str, error: Exception, status: int, code: str
+) -> None:
+    desk = Desk()
+    desk.changer.fails = error
+    refused = desk.post(path, b'{"name": "c"}' if path == "remove" else b"")
+    assert refused.status == status
+    assert refused.json()["code"] == code
+    assert refused.json()["detail"] == str(error)
+
+
+@pytest.mark.parametrize("path", ["leave", "remove"])
+def test_a_refusal_because_of_another_change_says_when_that_change_ends(path: str) -> None:
+    """It also says what the other change waits for, if that is known."""
+    desk = Desk()
+    desk.changer.fails = Refused("change_under_way", "c is still joining.")
+    body = b'{"name": "c"}' if path == "remove" else b""
+    assert desk.post(path, body).json()["detail"] == "c is still joining."
+    members = desk.view.ring.members
+    desk.view.layout = Layout(8, 1, members, members[1:], True)
+    assert desk.post(path, body).json()["detail"] == "c is still joining."
+    desk.changer.behind = "b"
+    desk.underway = RingChangeStatus(seconds_left=41.7)
+    refused = desk.post(path, body)
+    assert (refused.status, refused.json()["code"]) == (409, "change_under_way")
+    assert refused.json()["detail"] == (
+        "c is still joining. b is late. The change under way is expected to end in 42 s."
+    )
+
+
+def test_a_fixed_ring_can_be_planned_for_but_not_changed() -> None:
+    desk = Desk(static=True)
+    assert desk.post("leave").json()["code"] == "not_ready"
+    assert desk.plan("join=e").status == 200
+
+
+# The change under way.
+
+
+def test_the_change_is_none_while_the_ring_is_steady() -> None:
+    view: Any = View()
+    assert change_json(view, None, RingChangeStatus()) is None
+    view.layout = Layout()
+    assert change_json(view, None, RingChangeStatus()) is None
+
+
+def test_the_cluster_status_includes_the_change() -> None:
+    view: Any = View()
+    view.gossip = SimpleNamespace(packets={}, bytes={}, dropped={}, health_score=0, counters={})
+    view.events, view.suspected_members = (), list
+    nothing: Any = None
+    face = OperatorApi(
+        "demo", view, nothing, nothing, lambda: None, OwnProcesses("a", Clock()), list
+    )
+    client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
+    assert client.ask("GET", "/v1/cluster").json()["change"] is None
+    face.changing = Changer()
+    face.changing.behind = "b"
+    face.underway = lambda: RingChangeStatus(partitions_left=3)
+    view.layout = Layout(8, 1, view.ring.members, view.ring.members[1:], True)
+    told = client.ask("GET", "/v1/cluster").json()["change"]
+    wanted = change_json(view, face.changing, RingChangeStatus(partitions_left=3))
+    assert told == msgspec.json.decode(msgspec.json.encode(wanted))
+    assert told["waits_for"] == ["b is late."]
+
+
+def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
+    view: Any = View()
+    changer = Changer()
+    old, new = view.ring.members, (*view.ring.members[1:], RingMember("e"), RingMember("f"))
+    view.layout = Layout(8, 1, old, new, True)
+    changer.behind = "c"
+    transfer = Moving(
+        source="b", target="e", partition=9, bytes=512, bytes_per_second=128.5, seconds_left=None
+    )
+    underway = RingChangeStatus(
+        waits_for=("Partition 3 waits for b.",),
+        transfers=(transfer,),
+        partitions_left=12,
+        bytes=4096,
+        seconds_left=3.5,
+    )
+    told = msgspec.json.decode(msgspec.json.encode(change_json(view, changer, underway)))
+    assert told == {
+        "layout": 8,
+        "stage": "coming",
+        "joining": ["e", "f"],
+        "leaving": ["a"],
+        "regrouping": [],
+        "waits_for": ["c is late.", "Partition 3 waits for b."],
+        "missing": [],
+        "transfers": [
+            {
+                "from": "b",
+                "to": "e",
+                "partition": 9,
+                "bytes": 512,
+                "bytes_per_second": 128.5,
+                "seconds_left": None,
+            }
+        ],
+        "partitions_left": 12,
+        "bytes": 4096,
+        "seconds_left": 3.5,
+    }
+    view.layout = Layout(9, 1, new, old, False)
+    told = change_json(view, None, RingChangeStatus())
+    assert told is not None
+    assert (told.stage, told.joining, told.leaving) == ("going", ["e", "f"], ["a"])
+    assert told.waits_for == []

@@ -1,0 +1,82 @@
+"""Tests of `GET /v1/room`, of its metrics and its words, on a cluster with made-up disks."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from dynamo.cli.reports.room import room_sentences
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.ops.room.store import ROOM
+from tests.support.s3 import S3Cluster
+
+GB, DAY = 10**9, 86400
+
+
+class Store:
+    """Three nodes, whose wall clocks can jump."""
+
+    def __init__(self) -> None:
+        self.s3 = S3Cluster()
+        self.cluster, self.days = self.s3.cluster, 0
+        self.s3.make_bucket("photos")
+        self.s3.put("a", b"x" * 1000, "photos")
+
+    def pass_days(self, days: int, free: int) -> None:
+        self.days += days
+        for node in self.cluster.up:
+            store = node.room_store
+            store.disk.health.space = DiskSpace(100 * GB, free + RESERVE_BYTES)
+            store.wall_clock = lambda: 1.8e9 + self.days * DAY
+        self.cluster.pass_time(6)
+
+    def restart(self) -> Any:
+        self.cluster.nodes["n2"].kill()
+        return self.cluster.start("n2")
+
+    def get(self, path: str) -> bytes:
+        port = self.cluster.up[0].config.listen.api.port
+        return self.s3.ask("GET", path, at="n2", port=port).body
+
+    def room(self) -> dict[str, Any]:
+        return json.loads(self.get("/v1/room"))
+
+
+def test_the_room_is_told_and_its_history_survives_a_restart() -> None:
+    store = Store()
+    store.pass_days(0, free=90 * GB)
+    store.s3.put("b", b"x" * 4000, "photos")
+    store.restart()
+    store.cluster.until(store.cluster.whole, "n2 is back")
+    store.pass_days(7, free=62 * GB)
+    room = store.room()
+    assert [sample["used"] for sample in room["history"]] == [1000, 5000, 5000]
+    assert list(room_sentences(room)) == [
+        "Files take 5 kB, and 62 GB more fit with 3 copies each. "
+        "The disks have 186 GB free of 300 GB.",
+        "Buckets: photos 5 kB.",
+        "Files grew by 4 kB in 7 days. At this pace the disk of n1 is full in 16 days.",
+    ]
+    assert b"The disk of n2 will be full in 16 days" in store.get("/v1/problems")
+    metrics = store.get("/metrics").decode().splitlines()
+    assert 'dynamo_bucket_bytes{bucket="photos"} 5000.0' in metrics
+    assert "dynamo_disk_free_bytes 6.2e+10" in metrics
+    assert "dynamo_disk_growth_bytes_per_day 4e+09" in metrics
+
+
+def test_a_member_that_is_away_is_named_and_the_files_still_count() -> None:
+    store = Store()
+    assert list(room_sentences(store.room())) == [], "no disk is known"
+    store.pass_days(0, free=90 * GB)
+    store.cluster.up[2].kill()
+    store.cluster.pass_time(30)
+    room = store.room()
+    assert (room["used"], room["fits"], room["not_counted"]) == (1000, 90 * GB, ["n3"])
+
+
+def test_a_damaged_history_begins_anew() -> None:
+    store = Store()
+    store.pass_days(0, free=90 * GB)
+    store.cluster.nodes["n2"].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
+    assert store.restart().room_store.history.samples == ()

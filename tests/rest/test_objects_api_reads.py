@@ -1,0 +1,297 @@
+"""Tests of reads through the objects API: versions, conditions, ranges and broken streams."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from dynamo.rest import object_response
+from tests.rest.test_objects_api import LARGE, B, K, problem, siblings
+from tests.support.fake_coordinator import FakeCoordinator
+from tests.support.http import (
+    Client,
+    read_responses,
+    request_bytes,
+)
+
+# Versions.
+
+
+def test_a_read_of_siblings_answers_with_the_list_of_them(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    siblings(coordinator)
+
+    response = client.ask("GET", K)
+
+    assert response.status == 300
+    told = response.json()
+    assert told["context"] == response.headers["x-dynamo-context"]
+    assert told["versions"] == [
+        {
+            "id": "n2~2.1",
+            "node": "n2",
+            "modified": "2023-11-14T22:13:20.000Z",
+            "size": 5,
+            "etag": hashlib.md5(b"three").hexdigest(),
+            "clock": {"n2~2": 1},
+        },
+        {
+            "id": "n1.1",
+            "node": "n1",
+            "modified": "2023-11-14T22:13:20.000Z",
+            "size": 3,
+            "etag": hashlib.md5(b"one").hexdigest(),
+            "clock": {"n1": 1},
+        },
+    ]
+    assert client.ask("HEAD", K).status == 300
+    assert client.ask("GET", K + "?version=n1.1").body == b"one"
+    assert client.ask("GET", K + "?version=n2~2.1").body == b"three"
+    assert problem(client.ask("GET", K + "?version=n9.9")) == (404, "no_such_version")
+
+
+def test_a_write_with_a_context_replaces_only_the_siblings_it_covers(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    siblings(coordinator)
+    context = client.ask("GET", K).headers["x-dynamo-context"]
+    coordinator.file("b", "k", b"unseen", actor="n3")
+
+    assert client.ask("PUT", K, b"merged", {"X-Dynamo-Context": context}).status == 200
+
+    assert sorted(coordinator.content("b", "k")) == [b"merged", b"unseen"]
+
+
+def test_a_delete_with_a_context_deletes_only_the_siblings_it_covers(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    siblings(coordinator)
+    context = client.ask("GET", K).headers["x-dynamo-context"]
+    coordinator.file("b", "k", b"unseen", actor="n3")
+    assert client.ask("DELETE", K, None, {"X-Dynamo-Context": context}).status == 204
+    assert coordinator.content("b", "k") == [b"unseen"]
+
+
+def test_a_write_without_a_context_replaces_all_siblings(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    siblings(coordinator)
+    assert client.ask("PUT", K, b"all").status == 200
+    assert coordinator.content("b", "k") == [b"all"]
+
+
+def test_a_write_with_the_context_of_a_missing_object_replaces_nothing(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    context = client.ask("GET", K).headers["x-dynamo-context"]
+    coordinator.file("b", "k", b"meanwhile", actor="n2")
+    assert client.ask("PUT", K, b"mine", {"X-Dynamo-Context": context}).status == 200
+    assert len(coordinator.content("b", "k")) == 2
+
+
+@pytest.mark.parametrize("token", ["", "x", "!!", "é", "A" * 20_000])
+def test_a_malformed_context_is_refused(
+    client: Client, coordinator: FakeCoordinator, token: str
+) -> None:
+    coordinator.file("b", "k", b"x")
+    for method in ("PUT", "DELETE"):
+        response = client.ask(method, K, b"", {"X-Dynamo-Context": token})
+        assert problem(response) == (400, "bad_context")
+    assert coordinator.content("b", "k") == [b"x"]
+
+
+def test_a_context_of_another_object_is_refused(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    coordinator.file("b", "k", b"x")
+    coordinator.file("b", "other", b"x")
+    context = client.ask("GET", B + "/objects/other").headers["x-dynamo-context"]
+    response = client.ask("PUT", K, b"", {"X-Dynamo-Context": context})
+    assert problem(response) == (400, "bad_context")
+
+
+# Conditions and ranges.
+
+
+@pytest.mark.parametrize(
+    "header", ["If-Match", "If-None-Match", "If-Modified-Since", "If-Unmodified-Since"]
+)
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+@pytest.mark.parametrize("path", [K, B])
+def test_a_conditional_write_is_refused(
+    client: Client, coordinator: FakeCoordinator, path: str, method: str, header: str
+) -> None:
+    """Conditions of writes are not implemented. If they were ignored, the client would lose data
+    that it meant to keep."""
+    coordinator.file("b", "k", b"x")
+    response = client.ask(method, path, b"", {header: "*"})
+    assert problem(response) == (501, "not_implemented")
+    assert coordinator.content("b", "k") == [b"x"]
+
+
+@pytest.mark.parametrize(
+    ("headers", "status", "body"),
+    [
+        ({"If-None-Match": "ETAG"}, 304, b""),
+        ({"If-None-Match": "*"}, 304, b""),
+        ({"If-None-Match": '"x"'}, 200, b"0123456789"),
+        ({"If-Match": "ETAG"}, 200, b"0123456789"),
+        ({"If-Match": '"x"'}, 412, None),
+        ({"If-Modified-Since": "Tue, 14 Nov 2023 22:13:20 GMT"}, 304, b""),
+        ({"If-Unmodified-Since": "Tue, 14 Nov 2023 22:13:19 GMT"}, 412, None),
+        ({"Range": "bytes=3-"}, 206, b"3456789"),
+        ({"Range": "bytes=3-4", "If-Range": "ETAG"}, 206, b"34"),
+        ({"Range": "bytes=3-4", "If-Range": "Tue, 14 Nov 2023 22:13:20 GMT"}, 200, b"0123456789"),
+        ({"Range": "bytes=0-1,3-4"}, 200, b"0123456789"),
+        ({"Range": "lines=1-2"}, 200, b"0123456789"),
+        ({"Range": "bytes=99-"}, 416, None),
+        ({"Range": "bytes=3-4", "If-None-Match": "ETAG"}, 304, b""),
+    ],
+)
+@pytest.mark.parametrize("inline", [True, False])
+def test_a_read_can_have_conditions_and_a_range(
+    client: Client,
+    coordinator: FakeCoordinator,
+    headers: dict[str, str],
+    status: int,
+    body: bytes | None,
+    inline: bool,
+) -> None:
+    coordinator.inline_max = 100 if inline else 0
+    coordinator.piece = 3
+    etag = f'"{coordinator.file("b", "k", b"0123456789").etag}"'
+    sent = {name: value.replace("ETAG", etag) for name, value in headers.items()}
+
+    response = client.ask("GET", K, None, sent)
+
+    assert response.status == status
+    if body is not None:
+        assert response.body == body
+        assert response.headers["etag"] == etag
+    if status == 206:
+        first = b"0123456789".index(body or b"")
+        told = f"bytes {first}-{first + len(body or b'') - 1}/10"
+        assert response.headers["content-range"] == told
+    if status == 416:
+        assert response.headers["content-range"] == "bytes */10"
+
+
+def test_an_empty_object_has_no_range(client: Client, coordinator: FakeCoordinator) -> None:
+    coordinator.file("b", "k", b"")
+    assert client.ask("GET", K, None, {"Range": "bytes=0-"}).status == 416
+    assert client.ask("GET", K).body == b""
+
+
+# Streams that fail, and clients that disconnect.
+
+
+def test_a_stream_that_fails_before_its_first_byte_answers_with_an_error(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    coordinator.file("b", "k", LARGE)
+    coordinator.fail_stream_after = 0
+    assert problem(client.ask("GET", K)) == (503, "quorum_not_met")
+    assert not client.wire.aborted
+
+
+def test_a_stream_can_be_closed_while_it_waits_for_a_piece() -> None:
+    """Python closes it in this way when the process ends. The stream must not await anything
+    then."""
+
+    async def pieces() -> AsyncIterator[bytes]:
+        await Deferred()
+        yield b""
+
+    nobody: Any = None
+    stream = object_response._stream(nobody, 200, [], pieces(), 10)
+    stream.send(None)
+    stream.close()
+
+
+def test_a_read_answers_with_the_new_version_if_the_object_is_replaced_meanwhile(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    """The chunks of the old version are deleted, so the read starts again."""
+    coordinator.file("b", "k", LARGE)
+    coordinator.replaced = [LARGE[::-1], b"new" * 100_000]
+    answer = client.ask("GET", K)
+    assert (answer.status, answer.body) == (200, b"new" * 100_000)
+
+
+def test_a_read_fails_after_some_attempts_if_chunks_are_missing(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    coordinator.file("b", "k", LARGE)
+    coordinator.replaced = [LARGE] * 10
+    assert problem(client.ask("GET", K)) == (500, "missing_chunks")
+    assert len(coordinator.replaced) == 7
+
+
+def test_a_stream_that_fails_after_its_first_byte_breaks_the_connection(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    coordinator.file("b", "k", LARGE)
+    coordinator.fail_stream_after = 32 * 1024
+    client.send(request_bytes("GET", K))
+    assert client.wire.value().startswith(b"HTTP/1.1 200 OK")
+    assert read_responses(client.wire.value()) == []
+    assert client.wire.aborted
+    assert coordinator.streams_closed == 1
+
+
+@pytest.mark.parametrize("size", [200_000, 300_000])
+def test_a_stream_of_the_wrong_length_breaks_the_connection(
+    client: Client, coordinator: FakeCoordinator, size: int
+) -> None:
+    version = coordinator.file("b", "k", LARGE)
+    coordinator._bytes[version.write] = (LARGE * 2)[:size]
+    coordinator.file("b", "other", LARGE, size=300_000)
+    path = K if size < len(LARGE) else B + "/objects/other"
+    client.send(request_bytes("GET", path))
+    assert client.wire.aborted
+
+
+def test_a_stream_ends_when_its_client_disconnects(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    coordinator.file("b", "k", LARGE)
+    client.wire.always_full = True
+    client.send(request_bytes("GET", K))
+    assert len(client.wire.value()) < 2 * 32 * 1024
+    client.vanish()
+    assert coordinator.streams_closed == 1
+
+
+def test_a_read_is_cancelled_when_its_client_disconnects(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    coordinator.hold = Deferred()
+    client.send(request_bytes("GET", K))
+    client.vanish()
+    assert coordinator.cancelled == 1
+
+
+def test_an_incomplete_body_stores_nothing(client: Client, coordinator: FakeCoordinator) -> None:
+    client.send(request_bytes("PUT", K, LARGE)[:-1])
+    client.half_close()
+    assert problem(client.responses()[0]) == (400, "incomplete_body")
+    assert coordinator.content("b", "k") == []
+
+
+def test_an_upload_is_paused_while_the_coordinator_is_busy(
+    client: Client, coordinator: FakeCoordinator
+) -> None:
+    hold = coordinator.hold = Deferred[None]()
+    data = request_bytes("PUT", K, LARGE * 8)
+    at = client.send_until_paused(data, 30_000)
+    assert at < 400_000
+    coordinator.hold = None
+    hold.callback(None)
+    client.send_pieces(data[at:], 30_000)
+    assert client.responses()[0].status == 200
+    assert coordinator.content("b", "k") == [LARGE * 8]

@@ -1,0 +1,97 @@
+"""`/openapi.json` has each route of a node, and the node answers as it says."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from typing import Any
+
+import pytest
+
+from dynamo.http.errors import STATUS_OF_CODE, STATUSES
+from dynamo.http.openapi.operation import description_of
+from tests.support.cluster import API_PORT
+from tests.support.processes import ROOT
+from tests.support.routes import find_apis
+from tests.support.s3 import WITH_KEYS, S3Cluster
+
+NEVER_DONE = {"remove_member"}
+"""Operations that cannot succeed in the cluster of the check, in which no node is dead."""
+
+
+@pytest.fixture(scope="module")
+def node() -> S3Cluster:
+    return S3Cluster(1, **WITH_KEYS)
+
+
+@pytest.fixture(scope="module")
+def document(node: S3Cluster) -> Any:
+    return json.loads(node.ask("GET", "/openapi.json", port=API_PORT).body)
+
+
+def operations(document: Any) -> dict[tuple[str, str], Any]:
+    return {
+        (method.upper(), path): operation
+        for path, methods in document["paths"].items()
+        for method, operation in methods.items()
+    }
+
+
+def test_each_route_is_in_the_document(document: Any) -> None:
+    routes = {
+        (method, re.sub(r"<(?:rest:)?(\w+)>", r"{\1}", rule.rule))
+        for api in find_apis()
+        for rule in api.app.url_map.iter_rules()
+        for method in rule.methods - {"HEAD"}
+    }
+    assert document["openapi"] == "3.1.0"
+    assert ("POST", "/create/file/") in routes
+    assert {each for each in operations(document) if each[0] != "HEAD"} == routes
+
+
+def test_each_route_is_described_and_has_a_name_of_its_own(document: Any) -> None:
+    handlers = [each for api in find_apis() for each in api.app.endpoints.items()]
+    assert [name for name, each in handlers if not (description_of(each) and each.__doc__)] == []
+    names = [operation["operationId"] for operation in operations(document).values()]
+    assert len(set(names)) == len(names)
+
+
+def test_no_two_structs_have_the_same_name(document: Any) -> None:
+    """The second would get an underscore, also in generated clients."""
+    assert [name for name in document["components"]["schemas"] if name.endswith("_")] == []
+
+
+def test_fields_have_their_docstrings(document: Any) -> None:
+    field = document["components"]["schemas"]["FilePage"]["properties"]["next"]
+    assert field["description"] == "The `start_after` for the next page, null on the last one."
+
+
+def test_only_an_open_node_says_that_credentials_are_optional(document: Any) -> None:
+    of_open = json.loads(S3Cluster(1).ask("GET", "/openapi.json", port=API_PORT).body)
+    assert document["paths"]["/v1/keys"]["get"]["security"] == [{"adminToken": []}]
+    assert of_open["paths"]["/v1/keys"]["get"]["security"] == [{"adminToken": []}, {}]
+
+
+def test_a_client_that_has_the_document_does_not_get_it_again(node: S3Cluster) -> None:
+    known = {"If-None-Match": node.ask("GET", "/openapi.json", port=API_PORT).headers["etag"]}
+    assert node.ask("GET", "/openapi.json", headers=known, port=API_PORT).status == 304
+
+
+def test_the_reference_explains_each_status_of_an_error() -> None:
+    rows = re.findall(r"^\| (\d{3}(?:, \d{3})*) \|", (ROOT / "docs/API.md").read_text(), re.M)
+    explained = {int(status) for row in rows for status in row.split(", ")}
+    assert explained == {401, *STATUSES.values(), *STATUS_OF_CODE.values()}
+
+
+@pytest.mark.parametrize("examples", [6, pytest.param(100, marks=pytest.mark.long)])
+def test_schemathesis_finds_no_answer_that_contradicts_the_document(
+    document: Any, examples: int
+) -> None:
+    command = [sys.executable, "-m", "tests.support.conformance", f"--examples={examples}"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    succeeded = set(re.findall(r"^(\w+) 2\d\d:", done.stdout, re.M))
+    names = {operation["operationId"] for operation in operations(document).values()}
+    assert names - succeeded <= NEVER_DONE, "If one is new, `Subject.aim` must find it a target."

@@ -1,0 +1,92 @@
+"""Writes to a TCP connection without a detour through the reactor, on Twisted's real transport."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
+
+import pytest
+from twisted.internet.protocol import Protocol
+from twisted.internet.tcp import Connection
+from twisted.internet.testing import MemoryReactorClock
+
+from dynamo.runtime.direct_write import DirectWriter
+
+
+class Pair:
+    """A connection of Twisted, whose reactor and far end the test plays."""
+
+    def __init__(self, near: socket.socket, far: socket.socket) -> None:
+        self.reactor, self.far = MemoryReactorClock(), far
+        far.setblocking(False)
+        self.connection = Connection(near, Protocol(), self.reactor)
+        self.connection.connected = True
+        self.writer = DirectWriter(self.connection)
+        self.got = b""
+
+    def read(self) -> None:
+        with suppress(BlockingIOError):
+            while data := self.far.recv(1 << 20):
+                self.got += data
+
+    def turn(self) -> object:
+        """Let Twisted write, if it waits for that. Return why the connection ends, if it does."""
+        return self.connection.doWrite() if self.reactor.getWriters() else None
+
+
+@pytest.fixture
+def pair() -> Iterator[Pair]:
+    near, far = socket.socketpair()
+    with near, far:
+        yield Pair(near, far)
+
+
+def test_a_small_message_needs_no_turn_of_the_reactor(pair: Pair) -> None:
+    assert pair.writer.write(b"hello") == 0
+    pair.read()
+    assert (pair.got, pair.reactor.getWriters()) == (b"hello", [])
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_nothing_overtakes_earlier_bytes(pair: Pair, seed: int) -> None:
+    rng, sent = Random(seed), b""
+    for _ in range(60):
+        data = rng.randbytes(rng.choice([1, 100, 300_000]))
+        pair.writer.write(data)
+        sent += data
+        for step in rng.choices([pair.read, pair.turn], k=rng.randrange(8)):
+            step()
+    while pair.reactor.getWriters():
+        pair.read()
+        pair.turn()
+    pair.read()
+    assert pair.got == sent
+    assert pair.writer.is_drained
+
+
+def test_the_caller_hears_when_the_rest_is_sent(pair: Pair) -> None:
+    heard = []
+    assert 0 < pair.writer.write(bytes(1 << 20), lambda: heard.append(True)) < 1 << 20
+    while len(pair.got) < 1 << 20:
+        assert (heard, pair.writer.is_drained) == ([], False)
+        pair.turn()
+        pair.read()
+    assert (heard, pair.writer.is_drained) == ([True], True)
+
+
+def test_a_connection_closes_after_its_rest(pair: Pair) -> None:
+    pair.writer.write(bytes(1 << 20))
+    pair.connection.loseConnection()
+    while pair.turn() is None:
+        assert pair.reactor.getWriters()
+        pair.read()
+    pair.read()
+    assert len(pair.got) == 1 << 20
+
+
+def test_twisted_reports_a_broken_connection(pair: Pair) -> None:
+    pair.far.close()
+    assert pair.writer.write(b"hello") == 5
+    assert isinstance(pair.turn(), Exception)

@@ -1,0 +1,142 @@
+"""Pauses of a process, and the largest age that a newly found request can have."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from dynamo.runtime.pause_detector import BEAT_S, PAUSE_S, PauseDetector
+from tests.support.fake_coordinator import FakeCoordinator, client_site
+from tests.support.http import Client
+
+
+def test_a_new_request_is_at_most_two_beats_old_in_a_running_process() -> None:
+    clock = Clock()
+    pauses = PauseDetector(clock)
+    pauses.start()
+    clock.pump([BEAT_S] * 50)
+    assert 0 < clock.seconds() - pauses.oldest_arrival() <= 2 * BEAT_S
+    pauses.stop()
+    assert clock.getDelayedCalls() == []
+
+
+def test_a_request_found_after_a_sleep_may_be_as_old_as_the_sleep() -> None:
+    """This holds if the next beat comes first, and if the request does."""
+    clock = Clock()
+    pauses = PauseDetector(clock)
+    pauses.start()
+    clock.pump([BEAT_S] * 3)
+    clock.rightNow += 60
+    assert clock.seconds() - pauses.oldest_arrival() >= 60
+    clock.advance(0)
+    assert clock.seconds() - pauses.oldest_arrival() >= 60
+    clock.pump([BEAT_S] * 2)
+    assert clock.seconds() - pauses.oldest_arrival() < 1
+
+
+@pytest.mark.parametrize("timer_first", [True, False])
+def test_a_pause_is_noticed_by_the_next_request_or_timer(timer_first: bool) -> None:
+    """After a pause the reactor may read the sockets before it runs any timer."""
+    clock, noticed = Clock(), list[float]()
+    pauses = PauseDetector(clock)
+    pauses.watch(lambda: noticed.append(clock.seconds()))
+    pauses.start()
+    clock.pump([BEAT_S] * 50)
+    assert pauses.since_pause() == float("inf")
+    for _ in range(2):
+        clock.rightNow += 2 * PAUSE_S
+        if timer_first:
+            clock.advance(0)
+        assert pauses.since_pause() == 0
+        woke = clock.seconds()
+        clock.pump([BEAT_S] * 20)
+        assert pauses.since_pause() == pytest.approx(20 * BEAT_S)
+        assert noticed.pop() == woke
+    assert noticed == []
+    pauses.stop()
+    clock.rightNow += 60
+    assert pauses.since_pause() > 60
+
+
+def test_a_short_delay_is_no_pause() -> None:
+    clock = Clock()
+    pauses = PauseDetector(clock)
+    pauses.start()
+    for _ in range(10):
+        clock.rightNow += PAUSE_S * 0.9
+        assert pauses.since_pause() == float("inf")
+        clock.advance(0)
+    assert pauses.since_pause() == float("inf")
+
+
+class Ended:
+    """A socket whose other end has closed its sending side.
+
+    The other end sends that only after its request was acknowledged.
+    """
+
+    is_acknowledged = sys.platform != "linux"
+
+    def setsockopt(self, level: int, option: int, value: int) -> None:
+        assert (level, option, value) == (socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        self.is_acknowledged = True
+
+    def recv(self, size: int, flags: int) -> bytes:
+        if not self.is_acknowledged:
+            raise BlockingIOError
+        return b""
+
+
+def connect(clock: Clock) -> Client:
+    """Return a client whose socket is at its end."""
+    coordinator = FakeCoordinator()
+    coordinator.bucket("b")
+    client = Client(client_site(coordinator, clock))
+    wire: Any = client.wire
+    end = Ended()
+    wire.getHandle = lambda: end
+    return client
+
+
+@pytest.mark.parametrize(("age", "status"), [(0.1, 200), (2.0, 400)])
+def test_a_fresh_write_is_done_though_its_client_has_closed_its_sending_side(
+    age: float, status: int
+) -> None:
+    """The client may still wait for the answer. If the request is old, the client has most likely
+    gone."""
+    clock = Clock()
+    client = connect(clock)
+    clock.advance(age)
+    response = client.ask("PUT", "/v1/buckets/b/objects/k", b"x")
+    assert response.status == status
+    assert status == 200 or response.json()["code"] == "client_left"
+
+
+def test_no_handler_runs_for_an_old_request_whose_client_has_gone() -> None:
+    """The client may have made newer changes through another node."""
+    clock = Clock()
+    client = connect(clock)
+    clock.advance(3.0)
+    response = client.ask("POST", "/read/file/", b"no form")
+    assert response.status == 400
+    assert b"The client closed the connection" in response.body
+
+
+def test_a_write_right_after_a_response_is_fresh_on_an_old_connection() -> None:
+    clock = Clock()
+    client = connect(clock)
+    wire: Any = client.wire
+
+    def write(data: bytes, on_drained: Any) -> int:
+        wire.write(data)
+        return 0
+
+    client.channel._writer = SimpleNamespace(write=write)
+    clock.advance(2.0)
+    assert client.ask("GET", "/v1/buckets/b").status == 200
+    assert client.ask("PUT", "/v1/buckets/b/objects/k", b"x").status == 200

@@ -1,0 +1,211 @@
+"""The one reader for what people type."""
+
+from typing import Annotated, Literal
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.client import words
+from dynamo.errors import BadRequest
+from dynamo.rest.json_body import decode_body
+from dynamo.text import phrases
+from dynamo.text.credentials import find_mistake, tidy_key
+from dynamo.text.keys import split_key
+from dynamo.text.moments import read_deadline
+from dynamo.text.quantities import (
+    read_days,
+    read_duration,
+    read_number,
+    read_rate,
+    read_seconds,
+    read_share,
+    read_size,
+    read_truth,
+    read_whole,
+)
+from dynamo.text.text import decode_text
+from dynamo.text.values import DAYS, RATE, SIZE
+from dynamo.text.xml_tree import read_tree
+
+ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
+SPELLINGS = {
+    read_size: {
+        10 * 2**30: ("10GiB", "10 gib", "10Gi", "10737418240", "10,737,418,240", "10\u00a0GiB"),
+        10**10: ("10gb", "10G", "10 GB", " 10GB\r", '"10GB"', "1e10", "10_000MB", "10 000 MB"),
+        500_000: ("500KB", "500kB", "500k", "0.5MB", "0,5 MB", ".5M", "500,000 bytes"),
+        1_500_000_000: ("1.500GB",),
+        0: ("0", "0B"),
+    },
+    read_rate: {
+        10**7: ("10MB/s", "10MB", "10 mb/s", "10MBps", "80Mbit/s", "80Mbps", "10 MB / sec")
+    },
+    read_duration: {
+        5400: ("90m", "1h30m", "1h 30min", "1.5h", "1,5 hours", "PT1H30M", "5400S"),
+        30 * 86400: ("30d", "30D", "30 days", "P30D", "4w2d"),
+        0.25: ("250ms", "0.25 s"),
+    },
+    read_seconds: {90: ("90", "90.0", "1m30s", "9e1")},
+    read_days: {14: ("14", "14d", "2 weeks", "336h")},
+    read_whole: {10_000: ("10000", "10,000", "10_000", "10'000", "10000.0", "1e4", "010000")},
+    read_number: {0.8: ("0.8", "0,8", "8e-1"), 1.5: ("1.500",)},
+    read_share: {0.8: ("0.8", "80%", "80 %")},
+    read_truth: {True: ("true", "True", "YES", "on", "1"), False: ("false", "No", "off", "0")},
+}
+
+
+@pytest.mark.parametrize("read", SPELLINGS)
+def test_all_spellings_of_a_quantity_mean_the_same(read):
+    for value, texts in SPELLINGS[read].items():
+        assert {text: read(text) for text in texts} == dict.fromkeys(texts, value)
+
+
+@pytest.mark.parametrize(
+    ("read", "text", "cause"),
+    [
+        (read_size, "1,500 GB", "has two meanings; write 1500 or 1.5"),
+        (read_size, "-5GB", "is negative"),
+        (read_size, "10MB/s", "is no size"),
+        (read_size, "${QUOTA}", "is a variable that nothing has replaced"),
+        (read_rate, "10Mb/s", "may mean bits or bytes; write 10Mbit/s or 10MB/s"),
+        (read_duration, "30", "has no unit"),
+        (read_duration, "1M", "may mean months"),
+        (read_duration, "P1M", "is no length of time"),
+        (read_duration, "1h30", "is no length of time"),
+        (read_days, "36h", "is no whole number of days; write 2d"),
+        (read_whole, "10.000", "has two meanings; write 10000 or 10"),
+        (read_whole, "2.5", "is no whole number"),
+        (read_number, "nan", "is no number"),
+        (split_key, "secret-alone", "is no key"),
+    ],
+)
+def test_what_cannot_be_read_is_refused_with_its_cause(read, text, cause):
+    with pytest.raises(ValueError, match=cause):
+        read(text)
+
+
+@given(st.integers(1, 10**17))
+def test_what_the_program_prints_can_be_typed(count):
+    for printed in (words.size(count), phrases.spoken_size(count)):
+        assert read_size(printed) == read_rate(f"{printed}/s") == pytest.approx(count, rel=0.06)
+    for printed in (words.span(count), phrases.spoken_time(count)):
+        assert read_duration(printed) == pytest.approx(count, rel=0.26)
+    assert read_whole(words.number(count)) == count
+
+
+@given(st.text("0123456789.,_' -+eEkKMiBbsdhPT/%$²٣", max_size=12))
+def test_a_reader_returns_a_number_or_says_what_to_do(text):
+    for read in SPELLINGS:
+        try:
+            assert isinstance(read(text), int | float)
+        except ValueError as error:
+            assert "; " in str(error)  # noqa: PT017
+
+
+def test_the_id_of_a_key_may_have_a_dot():
+    assert split_key("backup%2Euser.pass.word") == ("backup.user", "pass.word")
+    assert split_key("backup.user:password") == ("backup", "user:password")
+    assert split_key("minio:pass:word") == ("minio", "pass:word")
+
+
+class Rule(msgspec.Struct, forbid_unknown_fields=True):
+    days: Annotated[int, msgspec.Meta(ge=1), DAYS]
+
+
+class Body(msgspec.Struct, forbid_unknown_fields=True):
+    name: str = ""
+    n: int | Literal["quorum"] = 1
+    force: bool = False
+    max_bytes: Annotated[int, SIZE] | None = None
+    limit: Annotated[int, RATE] = 0
+    rules: list[Rule] = []
+
+
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_text_is_read_in_each_encoding_that_windows_saves(encoding):
+    assert decode_text("größe: 1\r\n".encode(encoding)) == "größe: 1\r\n"
+    assert decode_body('{"name": "größe"}\r\n'.encode(encoding), Body) == Body("größe")
+    xml = '\r\n<?xml version="1.0" encoding="utf-16"?>\r\n<A>größe</A>'
+    assert read_tree(xml.encode(encoding)).text == "größe"
+    with pytest.raises(ValueError, match="declares a document type"):
+        read_tree('<!DOCTYPE A [<!ENTITY e "x">]><A>&e;</A>'.encode(encoding))
+
+
+def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
+    sent = {"name": "007", "n": "3", "force": "true", "max_bytes": "1KiB", "limit": "1MB/s"}
+    sent["rules"] = [{"days": "2w"}, {"days": 3.0}]
+    expected = Body("007", 3, True, 1024, 10**6, [Rule(14), Rule(3)])
+    assert decode_body(msgspec.json.encode(sent), Body) == expected
+
+
+@pytest.mark.parametrize(
+    ("body", "says"),
+    [
+        (b'{"max_bytes": "1,500 GB"}', 'max_bytes: "1,500 GB" has two meanings'),
+        (b'{"rules": [{"days": 1}, {"days": "0d"}]}', "rules[1].days cannot be 0. Give a whole"),
+        (b'{"rules": [{"day": 1}]}', 'no field "rules[0].day". Did you mean days?'),
+        (b'{"rules": [{}]}', "The field rules[0].days is missing."),
+        (b'{"n": "all"}', 'n cannot be "all". Give a whole number or "quorum".'),
+        (b'{\n"n": 1,\n}', "has a comma after the last entry"),
+        (b'{\n"n": 1 // one\n}', "has a comment in line 2"),
+        (b'{"n": 1 "force": true}', "lacks a comma"),
+        ("{“n”: 1}".encode(), "has curly quotes"),
+        (b"{'n': 1}", "has single quotes"),
+        (b'{"n": ${N}}', "has a variable that nothing has replaced"),
+        (b'{"n": 1', "ends too early"),
+        ('{\n"name": "größe"}'.encode("cp1252"), "is not UTF-8 in line 2"),
+        (b'{"name": "\\ud800"}', "half of a character"),
+        (b"[]", "has no fields"),
+    ],
+)
+def test_a_refused_body_names_the_field_or_the_line(body, says):
+    with pytest.raises(BadRequest) as refused:
+        decode_body(body, Body)
+    assert says in str(refused.value)
+
+
+KEY_ID = "DKMGNZESVJQVBRW3TOV5P5"
+
+
+@pytest.mark.parametrize("text", [f"{KEY_ID}:a-b", f'"{KEY_ID}.a-b"'])
+def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
+    assert tidy_key(text) == f"{KEY_ID}.a-b"
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("", "It is empty"),
+        ("$KEY", "a variable that nothing has replaced"),
+        ("'hidden'", "has quotes"),
+        (f"Bearer {KEY_ID}.hidden", "the word Bearer"),
+        (KEY_ID, "only the id"),
+        (f"{KEY_ID}:hidden", "has a dot between"),
+        (f"hidden.{KEY_ID}", "comes first"),
+    ],
+)
+def test_a_refused_credential_is_explained_and_not_repeated(text, why):
+    assert why in find_mistake(text)
+    assert "hidden" not in find_mistake(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["90d", "in 90 days", "2027-04-15T08:00:00Z", "2027-04-15 10:00 +02:00", "1807776000"]
+)
+def test_an_end_is_a_moment_or_counts_from_now(text):
+    assert read_deadline(text, 1_800_000_000, is_local=False) == 1_807_776_000_000
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("90", "has no unit"),
+        ("2027-04-15", "no time zone"),
+        ("soon", "is no time"),
+        ("9999-12-31T23:00:00-12:00", "1970 to 9999"),
+    ],
+)
+def test_an_end_that_is_not_clear_is_refused(text, why):
+    with pytest.raises(ValueError, match=why):
+        read_deadline(text, 1_800_000_000, is_local=False)

@@ -1,0 +1,98 @@
+"""The moments that people type, and all that are printed anywhere."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from datetime import datetime
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.client.words import moment
+from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import read_moment
+
+NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def in_central_europe() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.parametrize(
+    ("text", "utc", "span_ms"),
+    [
+        ("2h", "2026-12-25T10:00", 0),
+        ("3 min ago", "2026-12-25T11:57", 0),
+        ("1h30m", "2026-12-25T10:30", 0),
+        ("9 days", "2026-12-16T12:00", 0),
+        ("now", "2026-12-25T12:00", 0),
+        ("9:05", "2026-12-25T08:05", 0),
+        ("1:05 PM", "2026-12-25T12:05", 0),
+        ("Today  09:05:07", "2026-12-25T08:05:07", 999),
+        ("today 09:05:07.250", "2026-12-25T08:05:07.250", 0),
+        ("yesterday", "2026-12-23T23:00", 0),
+        ("2026-12-01", "2026-11-30T23:00", 0),
+        ("20261201", "2026-11-30T23:00", 0),
+        ("2026-07-01 18:00", "2026-07-01T16:00", 0),
+        ("2026-12-01T18:00:00.000Z", "2026-12-01T18:00", 0),
+        ("2026-12-01T18:00:00.123456789+05:30", "2026-12-01T12:30:00.123", 0),
+        ("2026-12-01 18:00:00 -0500", "2026-12-01T23:00", 999),
+        ("2026-12-01 18:00:00 UTC", "2026-12-01T18:00", 999),
+        ("Tue, 01 Dec 2026 18:00:00 GMT", "2026-12-01T18:00", 999),
+        ("20261201T180000Z", "2026-12-01T18:00", 999),
+        ("1 Dec 2026, 18:00:00", "2026-12-01T17:00", 999),
+        ("1 Sept 18:00:00", "2026-09-01T16:00", 999),
+        ("31 Dec", "2025-12-30T23:00", 0),
+        ("1796148000123", "2026-12-01T18:00:00.123", 0),
+        ("@1796148000", "2026-12-01T18:00", 999),
+    ],
+)
+def test_a_moment_is_read(text: str, utc: str, span_ms: int) -> None:
+    first_ms = round(datetime.fromisoformat(f"{utc}Z").timestamp() * 1000)
+    assert read_moment(text, NOW, is_local=True) == (first_ms, first_ms + span_ms)
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        *(
+            (text, "is no time")
+            for text in ("", "30", "2026", "25:00", "30 Feb", "1/2/2026", "-2h")
+        ),
+        ("3M", "may mean months"),
+        ("2026-03-29 02:30", "was left out"),
+        ("2026-10-25 02:30", r"came twice.*02:30:00\+02:00 or .*02:30:00\+01:00"),
+    ],
+)
+def test_a_text_that_is_not_one_moment_is_refused(text: str, says: str) -> None:
+    with pytest.raises(ValueError, match=says):
+        read_moment(text, NOW, is_local=True)
+
+
+def test_a_node_needs_the_zone() -> None:
+    with pytest.raises(ValueError, match="has no time zone"):
+        read_moment("today 09:05", NOW, is_local=False)
+
+
+@given(st.integers(10**12, int(NOW * 1000)) | st.integers(1_792_886_000_000, 1_792_894_000_000))
+def test_a_printed_time_includes_its_moment(ms: int) -> None:
+    for text in (timestamp(ms), moment(timestamp(ms), NOW, with_seconds=True), str(ms)):
+        first_ms, last_ms = read_moment(text, NOW, is_local=True)
+        assert last_ms - 1000 < first_ms <= ms <= last_ms
+
+
+@given(st.text("0123456789:-+. ,TZdecampgo", max_size=24))
+def test_any_text_is_a_moment_or_refused_in_words(text: str) -> None:
+    try:
+        first_ms, last_ms = read_moment(text, NOW, is_local=True)
+        assert first_ms <= last_ms
+    except ValueError as error:
+        assert "; " in str(error)  # noqa: PT017

@@ -1,0 +1,38 @@
+"""Caches of what clients' texts mean."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dynamo.features.access.rules import bucket_rules, patterns
+from dynamo.features.lifecycle import rules as lifecycle
+from dynamo.text.cache import CHARS_MAX, TextCache
+
+
+def test_a_text_is_read_once_as_long_as_it_is_remembered() -> None:
+    read: list[str] = []
+
+    def make(text: str) -> int:
+        read.append(text[0])
+        return len(text)
+
+    cache = TextCache(make)
+    long = "b" * (CHARS_MAX - 1000)
+    assert [cache("a"), cache("a"), cache(long), cache("a")] == [1, 1, len(long), 1]
+    assert read == ["a", "b"]
+    cache("c" * 1000)
+    assert [cache("a"), cache("c" * 1000)] == [1, 1000]
+    assert read == ["a", "b", "c", "a"]
+    assert cache.chars < 3000
+
+
+@pytest.mark.parametrize(
+    "read",
+    [bucket_rules._read, patterns._expression, lifecycle._read],
+    ids=["policies", "patterns", "expiry"],
+)
+def test_a_client_that_stores_one_long_text_after_the_other_takes_no_more_memory(read: Any) -> None:
+    """The owner of one bucket can store thousands of policies, rules and patterns."""
+    assert isinstance(read, TextCache)
