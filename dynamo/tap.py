@@ -40,7 +40,7 @@ from dynamo.process.real_node import (
     collect_rarely,
     freeze_objects,
     make_real_node,
-    run_aside,
+    run_in_pool,
     use_monotonic_time,
 )
 from dynamo.process.restart import RESTART_S, Restarter, end_on_signals_as_init, twistd_command
@@ -322,7 +322,7 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
         raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")
     use_monotonic_time(reactor, NODE_CLOCK)
     relay = LogRelay(globalLogPublisher, time.time)
-    supervisor = HostSupervisor(prepare(config, os.urandom), reactor, relay, run_aside(reactor))
+    supervisor = HostSupervisor(prepare(config, os.urandom), reactor, relay, run_in_pool(reactor))
     observer, reopen = _observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
     heed = partial(_heed, reactor, reopen, lambda: service.heed_requests(reactor, config, stop_s))

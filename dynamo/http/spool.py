@@ -47,10 +47,10 @@ class Slot:
 
 
 class Spool:
-    """The temporary file of a node, in `folder`. `aside` runs calls in another thread."""
+    """The temporary file of a node, in `folder`. `in_thread` runs calls in another thread."""
 
-    def __init__(self, folder: Path, aside: Run, random_bytes: Callable[[int], bytes]) -> None:
-        self._folder, self._aside, self._random_bytes = folder, aside, random_bytes
+    def __init__(self, folder: Path, in_thread: Run, random_bytes: Callable[[int], bytes]) -> None:
+        self._folder, self._in_thread, self._random_bytes = folder, in_thread, random_bytes
         self._file: IO[bytes] | None = None
         self._free = list(range(SLOTS_MAX))
 
@@ -89,7 +89,7 @@ class Spool:
         self._free.append(slot.number)
         if len(self._free) == SLOTS_MAX and self._file is not None:
             file, self._file = self._file, None
-            self._aside(file.close).addErrback(lambda _: None)  # Nobody needs its content.
+            self._in_thread(file.close).addErrback(lambda _: None)  # Nobody needs its content.
 
     def _run(self, slot: Slot, call: Callable[[int], T]) -> Deferred[T]:
         """Run a call with the file's descriptor. The slot stays in use until the call has ended.
@@ -105,7 +105,7 @@ class Spool:
             result.callback(outcome)
 
         slot.users += 1
-        self._aside(lambda: call(file)).addBoth(end)
+        self._in_thread(lambda: call(file)).addBoth(end)
         return result
 
 

@@ -1,6 +1,6 @@
 """Sentences about what happens in a cluster.
 
-Each function makes a `Happening` from facts. The log and `/v1/events` both have its text.
+Each function makes a `Notice` from facts. The log and `/v1/events` both have its text.
 `dynamo.kernel.membership.stories` decides when members and rings are worth a sentence.
 """
 
@@ -36,14 +36,14 @@ OWN_PROBLEMS = frozenset(
 """Problems of a node that it reports to the others, because they cannot find them."""
 
 TOLD_OTHERWISE = frozenset(("node_away", "copies_missing", "joining", "leaving", "tombstones_wait"))
-"""Problems that only the log has. Another happening tells of the same, or they harm nobody."""
+"""Problems that only the log has. Another notice tells of the same, or they harm nobody."""
 
 
 SIZE_MIN = 1_000_000
 """Fewer bytes than this are not worth a word."""
 
 
-class Happening(msgspec.Struct, frozen=True):
+class Notice(msgspec.Struct, frozen=True):
     """A thing that happened to a node or to its data."""
 
     kind: str
@@ -72,16 +72,16 @@ class Happening(msgspec.Struct, frozen=True):
     The log has the text of each."""
 
 
-Tell = Callable[[Happening], object]
-"""A function that tells people of a happening."""
+Tell = Callable[[Notice], object]
+"""A function that tells people of a notice."""
 
 
-def tell_nobody(happening: Happening) -> None:
-    """Do nothing with a happening."""
+def tell_nobody(notice: Notice) -> None:
+    """Do nothing with a notice."""
 
 
-class HappeningReport(msgspec.Struct, frozen=True):
-    """A happening that a node reports to the others."""
+class NoticeReport(msgspec.Struct, frozen=True):
+    """A notice that a node reports to the others."""
 
     number: int
     """Position among the reports of one run of the node's process, from 1 on."""
@@ -97,29 +97,29 @@ class HappeningReport(msgspec.Struct, frozen=True):
 # Members.
 
 
-def member_died(member: MemberRecord, cause: str) -> Happening:
+def member_died(member: MemberRecord, cause: str) -> Notice:
     """Tell that a member does not answer any more."""
     name = host_of(member.name)
-    return Happening("died", name, f"{name} is away: it does not answer.", cause)
+    return Notice("died", name, f"{name} is away: it does not answer.", cause)
 
 
-def member_stopped(member: MemberRecord, cause: str) -> Happening:
+def member_stopped(member: MemberRecord, cause: str) -> Notice:
     """Tell that a member said that it stops."""
     name = host_of(member.name)
-    return Happening("stopped", name, f"{name} was stopped.", cause)
+    return Notice("stopped", name, f"{name} was stopped.", cause)
 
 
-def member_returned(member: MemberRecord, cause: str, away_s: float | None) -> Happening:
+def member_returned(member: MemberRecord, cause: str, away_s: float | None) -> Notice:
     """Tell that a member is back. `away_s` is None if nobody knows how long it was away."""
     name, after = host_of(member.name), "" if away_s is None else f" after {spoken_time(away_s)}"
-    return Happening("returned", name, f"{name} is back{after}.", cause)
+    return Notice("returned", name, f"{name} is back{after}.", cause)
 
 
-def member_replaced(member: MemberRecord, cause: str) -> Happening:
+def member_replaced(member: MemberRecord, cause: str) -> Notice:
     """Tell that another data directory is used under the name of a member."""
     name = host_of(member.name)
     text = f"{name} runs with a new disk. It copies its data from the other nodes."
-    return Happening("replaced", name, text, cause)
+    return Notice("replaced", name, text, cause)
 
 
 # The ring.
@@ -166,30 +166,30 @@ _CHANGES = (
 """For each field of `MembersChange`, the kind and the words during and after the change."""
 
 
-def cluster_founded(names: Sequence[str]) -> Happening:
+def cluster_founded(names: Sequence[str]) -> Notice:
     """Tell that nodes without a cluster have founded one."""
-    return Happening("founded", names[0], f"The cluster begins with {spoken_names(names)}.")
+    return Notice("founded", names[0], f"The cluster begins with {spoken_names(names)}.")
 
 
-def ring_changing(change: MembersChange, size: float) -> Happening:
+def ring_changing(change: MembersChange, size: float) -> Notice:
     """Tell that a change of the ring begins, which moves about `size` bytes."""
     kind, node, text = _members_changed(change, 0)
     move = f" About {spoken_size(size)} will move." if size >= SIZE_MIN else ""
-    return Happening(kind, node, text + move)
+    return Notice(kind, node, text + move)
 
 
-def ring_changed(change: MembersChange, size: float, seconds: float | None) -> Happening:
+def ring_changed(change: MembersChange, size: float, seconds: float | None) -> Notice:
     """Tell that a change of the ring is complete. `seconds` is None if its begin is not known."""
     kind, node, text = _members_changed(change, 1)
     took = "" if seconds is None else f" in {spoken_time(seconds)}"
     if size >= SIZE_MIN:
         text += f" About {spoken_size(size)} moved{took}."
-    return Happening(kind, node, text)
+    return Notice(kind, node, text)
 
 
-def ring_change_cancelled(node: str) -> Happening:
+def ring_change_cancelled(node: str) -> Notice:
     """Tell that the ring stays as it was."""
-    return Happening("cancelled", node, "The change of the ring was cancelled.")
+    return Notice("cancelled", node, "The change of the ring was cancelled.")
 
 
 def _members_changed(change: MembersChange, done: Literal[0, 1]) -> tuple[str, str, str]:
@@ -206,40 +206,40 @@ def _members_changed(change: MembersChange, done: Literal[0, 1]) -> tuple[str, s
 # Data.
 
 
-def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Happening:
+def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Notice:
     """Tell that a member got the writes that another node kept for it."""
     writes = "the write" if count == 1 else f"the {spoken_count(count, 'write')}"
     text = f"{target} has received {writes} that {holder} kept for it, in {spoken_time(seconds)}."
     summary = f"{host_of(target)} has received writes that {host_of(holder)} kept for it."
     if host_of(target) == host_of(holder):
-        return Happening("hints_delivered", host_of(target), text, quiet=True)
-    return Happening("hints_delivered", host_of(target), text, own=True, summary=summary)
+        return Notice("hints_delivered", host_of(target), text, quiet=True)
+    return Notice("hints_delivered", host_of(target), text, own=True, summary=summary)
 
 
-def copies_repaired(node: str, count: int, seconds: float) -> Happening:
+def copies_repaired(node: str, count: int, seconds: float) -> Notice:
     """Tell that a node has replaced copies that were damaged or missing on its disk."""
     copies = spoken_count(count, "damaged copy", "damaged copies")
     good = "it with a good one" if count == 1 else "them with good ones"
     node = host_of(node)
     text = f"{node} had {copies} on its disk, and has replaced {good} in {spoken_time(seconds)}."
-    return Happening("copies_repaired", node, text, own=True)
+    return Notice("copies_repaired", node, text, own=True)
 
 
-def bucket_made(bucket: str, node: str) -> Happening:
+def bucket_made(bucket: str, node: str) -> Notice:
     """Tell that a client has made a bucket through this node."""
-    return Happening("bucket_made", host_of(node), f"The bucket {bucket} was made.", own=True)
+    return Notice("bucket_made", host_of(node), f"The bucket {bucket} was made.", own=True)
 
 
-def bucket_deleted(bucket: str, node: str) -> Happening:
+def bucket_deleted(bucket: str, node: str) -> Notice:
     """Tell that a client has deleted a bucket through this node."""
     text = f"The bucket {bucket} was deleted with all its files."
-    return Happening("bucket_deleted", host_of(node), text, own=True)
+    return Notice("bucket_deleted", host_of(node), text, own=True)
 
 
 # Problems.
 
 
-def problem_began(problem: Problem, me: str) -> Happening:
+def problem_began(problem: Problem, me: str) -> Notice:
     """Tell that there is a new problem, which the node `me` has found."""
     level: Literal["info", "warn", "error"] = "info"
     if problem.severity != "note":
@@ -247,12 +247,12 @@ def problem_began(problem: Problem, me: str) -> Happening:
     code, text = problem.code, f"{problem.says} {problem.means}"
     own, quiet = code in OWN_PROBLEMS, code in TOLD_OTHERWISE
     node = me if own else problem.about
-    return Happening("problem_began", node, text, level=level, own=own, quiet=quiet)
+    return Notice("problem_began", node, text, level=level, own=own, quiet=quiet)
 
 
-def problem_ended(problem: Problem, me: str, seconds: float) -> Happening:
+def problem_ended(problem: Problem, me: str, seconds: float) -> Notice:
     """Tell that a problem is over, which the node `me` has seen for so many seconds."""
     code, text = problem.code, f"Over after {spoken_time(seconds)}: {problem.says}"
     own, quiet = code in OWN_PROBLEMS, code in TOLD_OTHERWISE
     node = me if own else problem.about
-    return Happening("problem_ended", node, text, own=own, quiet=quiet)
+    return Notice("problem_ended", node, text, own=own, quiet=quiet)

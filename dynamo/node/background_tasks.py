@@ -84,7 +84,7 @@ class BackgroundTasks:
         self.runner = Runner(
             reactor, self.admission, lambda: crowded(records.committer, view, filled)
         )
-        context = RepairContext(view, parts.tree_responder, parts.grace)
+        context = RepairContext(view, parts.tree_responder, parts.in_flight)
         self._build_moves(parts, context)
         interval = parts.config.repair.interval
         self.anti_entropy = AntiEntropy(context, interval, reactor.seconds, rng)
@@ -92,7 +92,7 @@ class BackgroundTasks:
         isolated = IsolatedFiles(view, records, buckets, parts.wall_ms, coordinator.buckets.restore)
         self._view, self._buckets = view, buckets
         self._new_owners = parts.read_dependencies.new_owners
-        self._bucket_cleanup = BucketCleanup(records, buckets, isolated, parts.grace)
+        self._bucket_cleanup = BucketCleanup(records, buckets, isolated, parts.in_flight)
         records.expects_files = self._bucket_cleanup.expects_files
         self._disk_tasks = _disk_tasks(records)
         self._seconds: Callable[[], float] = reactor.seconds
@@ -103,7 +103,7 @@ class BackgroundTasks:
             buckets=buckets,
             isolated=isolated,
             actor=actor,
-            grace=parts.grace,
+            in_flight=parts.in_flight,
             seconds=reactor.seconds,
             tell=parts.tell,
         )

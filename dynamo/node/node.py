@@ -53,7 +53,7 @@ from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
 from dynamo.kernel.peers.tree_responder import TreeResponder
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
 from dynamo.kernel.storage.disk.disk import LocalDisk, OpenDisk
@@ -142,7 +142,7 @@ class Node(Service):
         random_bytes: Callable[[int], bytes],
         wall_clock: Callable[[], float],
         open_disk: OpenDisk | None = None,
-        aside: Run = run_here,
+        in_thread: Run = run_here,
         open_files: int = OPEN_FILES,
     ) -> None:
         self._preparation = preparation
@@ -150,11 +150,11 @@ class Node(Service):
         self._random_bytes = random_bytes
         audit = build_audit(config, wall_clock)
         self._pauses = PauseDetector(reactor)
-        spool = None if open_disk else Spool(config.node.data_dir, aside, random_bytes)
+        spool = None if open_disk else Spool(config.node.data_dir, in_thread, random_bytes)
         self._sharing = SharedLimits(
             config.limits, reactor, self._pauses, wall_clock, open_files, audit, spool
         )
-        self._aside = aside
+        self._in_thread = in_thread
         self._reactor = reactor
         self._rng = rng
         self._wall_clock = wall_clock
@@ -359,24 +359,24 @@ class Node(Service):
             self.room_store.space,
             self.protocol,
         )
-        grace = self.records.grace
-        self.view = self._build_view(grace)
+        in_flight = self.records.in_flight
+        self.view = self._build_view(in_flight)
         self._agreed_clock = AgreedClock(self.view.peers, self._reactor, self._wall_clock)
         self.identity.connect(
             acked_layout=lambda: self.view.layouts.acked_version,
             describe=self.view.gossip.update_description,
             is_flooded=lambda: self.view.gossip.is_flooded,
             transfer_report=self._transfer_report,
-            happenings=self.journal.reports,
+            notices=self.journal.reports,
         )
         follow_ring(self.view, self.journal, self._reactor.seconds, self._stored_bytes)
         self._rollback = RollbackDetector(
             self.identity.origin(), self._reactor, self.identity.start_actor_epoch
         )
         notice_copy(self.engine, config.node.data_dir, self._rng)
-        self._parts = self._build_parts(grace)
+        self._parts = self._build_parts(in_flight)
 
-    def _build_parts(self, grace: GracePeriods) -> NodeParts:
+    def _build_parts(self, in_flight: WorkInFlight) -> NodeParts:
         """Build everything that answers other nodes, and return it with what it is built on."""
         config, rep, view = self.config, self.config.replication, self.view
         self.defaults = Defaults(
@@ -388,7 +388,7 @@ class Node(Service):
             lambda: self.buckets.copies_wanted(rep.n),
         )
         admission = AdmissionControl(config.limits.background_latency)
-        read_dependencies, tree_responder, reserver = self._build_replica(grace, admission)
+        read_dependencies, tree_responder, reserver = self._build_replica(in_flight, admission)
         self.acceptor = Acceptor(self.records, view, read_dependencies.lacks_data)
         self.local.handlers.update(self.acceptor.handlers())
         return NodeParts(
@@ -405,7 +405,7 @@ class Node(Service):
             node_state=self.node_state,
             merkle_index=self.merkle_index,
             view=view,
-            grace=grace,
+            in_flight=in_flight,
             refilling=self._refilling,
             read_dependencies=read_dependencies,
             tree_responder=tree_responder,
@@ -419,7 +419,7 @@ class Node(Service):
         )
 
     def _build_replica(
-        self, grace: GracePeriods, admission: AdmissionControl
+        self, in_flight: WorkInFlight, admission: AdmissionControl
     ) -> tuple[ReadDependencies, TreeResponder, DotReserver]:
         """Build the local replica, and return the parts that it shares with others."""
         records, view = self.records, self.view
@@ -446,7 +446,7 @@ class Node(Service):
             self.buckets,
             self._reactor,
             self.metrics,
-            grace,
+            in_flight,
             self.journal.tell,
         )
         reserver = DotReserver(records, self._actor)
@@ -464,13 +464,19 @@ class Node(Service):
             last_stamp=lambda: self.hybrid.last,
         )
         self.tombstone_responder = TombstoneResponder(
-            records, view, self._actor, self._wall_ms, self.identity.fence, grace, self._min_layout
+            records,
+            view,
+            self._actor,
+            self._wall_ms,
+            self.identity.fence,
+            in_flight,
+            self._min_layout,
         )
         for responder in (self.tombstone_responder, view.layouts, tree_responder):
             self.local.handlers.update(responder.handlers())
         return read_dependencies, tree_responder, reserver
 
-    def _build_view(self, grace: GracePeriods) -> Membership:
+    def _build_view(self, in_flight: WorkInFlight) -> Membership:
         cluster, settings = self.config.cluster, self.config.gossip.settings()
         # Each part gets random numbers of its own. So a part that draws more of them does not
         # change what the others do in a simulation of the same seed.
@@ -504,9 +510,9 @@ class Node(Service):
             ),
             copies=self.config.replication.n,
             timeout=max(settings.probe_deadline, PEER_TIMEOUT_S),
-            grace=grace,
+            in_flight=in_flight,
             rng=random.Random(self._rng.randbytes(16)),
-            aside=self._aside,
+            in_thread=self._in_thread,
             on_left=self._left_ring,
             on_twin=twins.look,
             tell=self.journal.tell,
@@ -574,7 +580,7 @@ class Node(Service):
             keys=keys,
             agreed_clock=self._parts.agreed_clock,
             metrics=self.metrics,
-            aside=self._aside,
+            in_thread=self._in_thread,
             changing=self.changing,
             self_check=self.self_check,
             journal=self.journal,
@@ -583,7 +589,9 @@ class Node(Service):
         )
         if self.config.listen.s3 is not None:
             rng = random.Random(self._rng.randbytes(16))
-            s3 = build_s3(self._parts, self.coordinator, self.deliveries, gate, rng, self._aside)
+            s3 = build_s3(
+                self._parts, self.coordinator, self.deliveries, gate, rng, self._in_thread
+            )
         return client_sites(self.config, self._sharing, observers, gate, apis, s3)
 
     def _ending_certificates(self) -> dict[CertificateUse, FileCertificate | IssuedCertificate]:
@@ -691,8 +699,8 @@ class Node(Service):
         return self.identity.info(asker)
 
     def _transfer_report(self) -> TransferReport:
-        hindrance = self.view.hindrance(self.view.name)
-        return msgspec.structs.replace(self.background.moving(), hindrance=hindrance)
+        blocker = self.view.blocker(self.view.name)
+        return msgspec.structs.replace(self.background.moving(), blocker=blocker)
 
     def _heard(self, origin: MessageOrigin) -> None:
         if origin.name in self.view.peers.by_name:

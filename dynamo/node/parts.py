@@ -19,7 +19,7 @@ from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
 from dynamo.kernel.peers.tree_responder import TreeResponder
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -60,7 +60,7 @@ class NodeParts:
     merkle_index: MerkleIndex
     view: Membership
 
-    grace: GracePeriods
+    in_flight: WorkInFlight
     """The operations in progress that may still carry an old record."""
 
     refilling: RecoveryProgress

@@ -11,7 +11,7 @@ from dynamo.config import Config
 from dynamo.kernel.background.runner import Runner, Task
 from dynamo.kernel.events import Tell, tell_nobody
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.scrub import Scrubber
@@ -35,7 +35,7 @@ class Upkeep:
         w: int | Literal["quorum"],
         bytes_per_second: int,
         interval: float,
-        grace: GracePeriods,
+        in_flight: WorkInFlight,
         corrupt: Callable[[str], object],
         verified: Callable[[int], object],
         tell: Tell = tell_nobody,
@@ -53,7 +53,7 @@ class Upkeep:
             w,
             corrupt,
             lambda: self._wake(),
-            grace,
+            in_flight,
             tell,
         )
         self.scrub = Scrubber(
@@ -96,7 +96,7 @@ def build_upkeep(
     buckets: BucketTable,
     clock: IReactorTime,
     metrics: Metrics,
-    grace: GracePeriods,
+    in_flight: WorkInFlight,
     tell: Tell,
 ) -> Upkeep:
     """Return both tasks, set up as the configuration says."""
@@ -109,7 +109,7 @@ def build_upkeep(
         w=config.replication.w,
         bytes_per_second=config.repair.scrub_bytes_per_second,
         interval=config.repair.scrub_interval,
-        grace=grace,
+        in_flight=in_flight,
         corrupt=metrics.corruption_found,
         verified=metrics.items_verified,
         tell=tell,

@@ -96,7 +96,7 @@ def build_coordinator(
         records=parts.records, members_awaited=parts.read_dependencies.members_awaited, **asking
     )
     writer = WriteCoordinator(
-        replication=ReplicationContext(view, parts.records, clock, counted, parts.grace),
+        replication=ReplicationContext(view, parts.records, clock, counted, parts.in_flight),
         preferences=preferences,
         reader=reader,
         reserver=parts.reserver,
@@ -125,7 +125,7 @@ def build_coordinator(
         totals=BucketTotals(view, clock, parts.defaults),
         writer=writer,
         reader=reader,
-        repairer=ReadRepair(grace=parts.grace, **asking),
+        repairer=ReadRepair(in_flight=parts.in_flight, **asking),
         bodies=_bodies(parts.config, view, clock, rng, budget),
         lister=Lister(view=view, clock=clock, read=reader.read_stripped),
         tokens=tokens_of_cluster(parts.config.cluster.listed_secrets, view),
@@ -245,9 +245,10 @@ def build_s3(
     deliveries: DeliveryService,
     gate: Gate | None,
     rng: random.Random,
-    aside: Run,
+    in_thread: Run,
 ) -> ApiRoutes:
-    """Return the web application of the S3 port. `aside` runs computations in another thread."""
+    """Return the web application of the S3 port. `in_thread` runs computations in another
+    thread."""
     # Only a node with this port needs these modules, which take long to load.
     from dynamo.features.s3.s3_api import S3Api
     from dynamo.features.s3.store import S3Store
@@ -261,7 +262,7 @@ def build_s3(
         new_id,
         parts.buckets.access.keys,
         parts.agreed_clock,
-        aside=aside,
+        in_thread=in_thread,
         deliveries=deliveries,
     )
     return S3Api(store, gate, names, new_id).app
@@ -273,7 +274,7 @@ def build_apis(
     keys: AccessKeys,
     agreed_clock: Callable[[], float],
     metrics: Metrics,
-    aside: Run,
+    in_thread: Run,
     changing: RingChangeControl,
     self_check: SelfCheck,
     journal: Journal,
@@ -282,7 +283,7 @@ def build_apis(
 ) -> tuple[ApiRoutes, ...]:
     """Return the web applications of the API port.
 
-    `agreed_clock` is that of `NodeParts`. `aside` runs long computations in another thread.
+    `agreed_clock` is that of `NodeParts`. `in_thread` runs long computations in another thread.
     `changing` starts changes of the ring.
     """
     config, view, background = self_check.identity.config, self_check.view, self_check.background
@@ -316,11 +317,11 @@ def build_apis(
         AccessApi(keys_api.describe, s3, config.cluster.name, partial(_addresses, view)).app,
         ConsoleApi(host_of(view.name), config.cluster.name).app,
         RingApi(
-            view, changing, self_check.underway, aside, config.replication.n, view.copy_counts
+            view, changing, self_check.underway, in_thread, config.replication.n, view.copy_counts
         ).app,
         *_state_apis(self_check, journal, streams),
     )
-    return (*apps, OpenApi(apps, aside, is_open=not self_check.asks_for_keys).app)
+    return (*apps, OpenApi(apps, in_thread, is_open=not self_check.asks_for_keys).app)
 
 
 def _delivery_apis(coordinator: Coordinator, self_check: SelfCheck) -> tuple[ApiRoutes, ...]:

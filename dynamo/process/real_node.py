@@ -51,7 +51,7 @@ def make_real_node(
         rng=random.Random(int.from_bytes(os.urandom(32), "big")),
         wall_clock=time.time,
         open_disk=partial(open_directory, config, reactor, damaged),
-        aside=run_aside(reactor),
+        aside=run_in_pool(reactor),
         open_files=limit_open_files(reactor),
         **of_host,
     )
@@ -72,7 +72,7 @@ def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monoton
         call.seconds = seconds
 
 
-def run_aside(reactor: Any) -> Run:
+def run_in_pool(reactor: Any) -> Run:
     """Return a function that runs a long computation in the reactor's thread pool."""
     return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 

@@ -191,7 +191,7 @@ class FormsApi:
         request.access.require_making(name)
         properties = BucketProperties(owner=request.access.key_id)
         node, _ = await self._coordinator.create_bucket(
-            name, properties, attempt=read_attempt(request), left=request.has_client_left
+            name, properties, attempt=read_attempt(request), client_left=request.has_client_left
         )
         return _answer(_Success("Success", host_of(node)))
 
@@ -209,7 +209,7 @@ class FormsApi:
         request.audit_note = AuditNote(target=name, is_change=True)
         await self._require(request, "DeleteBucket", name)
         node, _ = await self._coordinator.delete_bucket(
-            name, attempt=read_attempt(request), left=request.has_client_left
+            name, attempt=read_attempt(request), client_left=request.has_client_left
         )
         return _answer(_Success("Success", host_of(node)))
 
@@ -261,7 +261,7 @@ class FormsApi:
             expect="present",
             condition=request.access.guard_of(bucket, key),
             attempt=read_attempt(request),
-            left=request.has_client_left,
+            client_left=request.has_client_left,
         )
         return _answer(_Success("Success", host_of(written.coordinator)))
 
@@ -394,7 +394,7 @@ class FormsApi:
             expect=expect,
             condition=request.access.guard_of(bucket, key),
             attempt=read_attempt(request),
-            left=request.has_client_left,
+            client_left=request.has_client_left,
         )
 
     async def _require_sender(self, request: Request, fields: Fields) -> None:

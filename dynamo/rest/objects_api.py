@@ -293,7 +293,11 @@ class ObjectsApi:
             return request.has_client_left()
 
         node, made, new = await self._coordinator.put_bucket(
-            name, properties, edit=sent.apply_to, attempt=read_attempt(request), left=has_left
+            name,
+            properties,
+            edit=sent.apply_to,
+            attempt=read_attempt(request),
+            client_left=has_left,
         )
         headers = [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]
         return json_answer(_bucket_json(made), 201 if new else 200, headers)
@@ -320,7 +324,7 @@ class ObjectsApi:
         read_query(request, NO_PARAMETERS)
         refuse_unheeded(request.head.fields)
         node, _ = await self._coordinator.delete_bucket(
-            name, attempt=read_attempt(request), left=request.has_client_left
+            name, attempt=read_attempt(request), client_left=request.has_client_left
         )
         return Answer(204, [(b"X-Dynamo-Coordinator", header_value(host_of(node)))])
 
@@ -373,7 +377,7 @@ class ObjectsApi:
             options=options,
             condition=read_condition(request, name, path),
             attempt=read_attempt(request),
-            left=request.has_client_left,
+            client_left=request.has_client_left,
         )
         version = written.version
         assert version is not None, "a put makes a version"
@@ -402,7 +406,7 @@ class ObjectsApi:
             options=options,
             condition=read_condition(request, name, path),
             attempt=read_attempt(request),
-            left=request.has_client_left,
+            client_left=request.has_client_left,
         )
         return Answer(204, _written_headers(written))
 

@@ -23,14 +23,14 @@ from dynamo.runtime.worker_threads import Run
 class OpenApi:
     """The route `/openapi.json`, which describes `apps` and itself.
 
-    `aside` runs a long computation outside the reactor's thread. The document is built there, when
-    the first client asks for it. `is_open` is True if clients need no key.
+    `in_thread` runs a long computation outside the reactor's thread. The document is built there,
+    when the first client asks for it. `is_open` is True if clients need no key.
     """
 
     app = ApiRoutes()
 
-    def __init__(self, apps: Sequence[Klein], aside: Run, *, is_open: bool = False) -> None:
-        self._apps, self._aside, self._is_open = apps, aside, is_open
+    def __init__(self, apps: Sequence[Klein], in_thread: Run, *, is_open: bool = False) -> None:
+        self._apps, self._in_thread, self._is_open = apps, in_thread, is_open
         self._building = DeferredLock()
         self._built: tuple[str, bytes] | None = None
 
@@ -47,7 +47,7 @@ class OpenApi:
         """Get this description of the API."""
         async with self._building:
             if self._built is None:
-                self._built = await self._aside(self._build)
+                self._built = await self._in_thread(self._build)
         etag, body = self._built
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
         if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) != "serve":

@@ -32,7 +32,7 @@ class Uploads:
 
     app = ApiRoutes()
 
-    def __init__(self, folder: Path, aside=run_here) -> None:
+    def __init__(self, folder: Path, in_thread=run_here) -> None:
         self.clock, self.folder = Clock(), folder
         self.budget = MemoryBudget(self.clock)
         port = site(
@@ -41,7 +41,7 @@ class Uploads:
             wall_clock=lambda: 0.0,
             body_limit=1 << 30,
             budget=self.budget,
-            spool=Spool(folder, aside, os.urandom),
+            spool=Spool(folder, in_thread, os.urandom),
         )
         self.bodies = [b"secret %d " % number * 150_000 for number in range(MANY)]
         self.clients = [Client(port) for _ in self.bodies]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.kernel import events
-from dynamo.kernel.events import Happening
+from dynamo.kernel.events import Notice
 from dynamo.kernel.gossip.swim.effects import Event, MemberChanged
 from dynamo.kernel.gossip.swim.member import Liveness, Role
 from dynamo.kernel.membership.stories import MemberStory, RingStory
@@ -68,7 +68,7 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
     ],
     ids=lambda value: value if isinstance(value, str) and " " not in value else "",
 )
-def test_a_fact_becomes_a_sentence(told: Happening, kind: str, node: str, text: str) -> None:
+def test_a_fact_becomes_a_sentence(told: Notice, kind: str, node: str, text: str) -> None:
     assert (told.kind, told.node, told.text) == (kind, node, text)
 
 
@@ -93,7 +93,7 @@ def change(event: Event, after: Liveness, before: Liveness | None) -> MemberChan
 
 def test_a_death_and_a_return_are_told() -> None:
     """A suspicion is not, because most members refute it."""
-    told: list[Happening] = []
+    told: list[Notice] = []
     story = MemberStory(told.append)
     alive, suspect, dead, left = Liveness
     assert not story.tell_change(change("suspected", suspect, alive), 1.0)
@@ -112,7 +112,7 @@ def test_a_death_and_a_return_are_told() -> None:
 
 
 def test_members_that_a_node_finds_when_it_starts_are_not_told() -> None:
-    told: list[Happening] = []
+    told: list[Notice] = []
     story = MemberStory(told.append)
     story.tell_change(change("joined", Liveness.ALIVE, None), 1.0)
     story.tell_change(change("failed", Liveness.DEAD, None), 1.0)
@@ -122,7 +122,7 @@ def test_members_that_a_node_finds_when_it_starts_are_not_told() -> None:
 
 
 def test_a_member_that_leaves_for_good_is_told_with_the_ring() -> None:
-    told: list[Happening] = []
+    told: list[Notice] = []
     gone = record("n3", liveness=Liveness.LEFT, role=Role.LEAVING)
     assert not MemberStory(told.append).tell_change(
         MemberChanged("left", gone, record("n3"), ""), 1.0
@@ -140,7 +140,7 @@ class Follower:
     """A node that has a gigabyte in each copy of a partition, and follows the ring."""
 
     def __init__(self, layout: Layout = NONE) -> None:
-        self.told: list[Happening] = []
+        self.told: list[Notice] = []
         self.layout, self.now, self.dead = layout, 0.0, ("n9",)
         self.story = RingStory(self.told.append, layout)
 

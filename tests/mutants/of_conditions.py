@@ -197,8 +197,8 @@ MUTANTS = (
         "reads_switch_while_a_round_sleeps",
         Edit(
             f"{ROUND}.__init__",
-            "terms.copies, True)",
-            "terms.copies, True)\n    self._owners = attrs.evolve(self._owners, second_ring=None)",
+            "quorum.copies, True)",
+            "quorum.copies, True)\n    self._owners = attrs.evolve(self._owners, second_ring=None)",
         ),
     ),
     # Repeated requests.
@@ -233,7 +233,7 @@ MUTANTS = (
         "read_meets_a_write_that_reached_one_owner",
         Edit(
             "dynamo.kernel.coordinator.coordinator:Coordinator._bring_up_to_date",
-            "terms.is_exact",
+            "quorum.is_exact",
             "False",
         ),
     ),
@@ -243,7 +243,7 @@ MUTANTS = (
         "read_meets_a_write_that_reached_one_owner",
         Edit(
             "dynamo.features.versioning.reader:FileVersions.newest",
-            "[] if terms.is_exact else None",
+            "[] if quorum.is_exact else None",
             "None",
         ),
         versioning="Enabled",

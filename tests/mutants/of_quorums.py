@@ -26,8 +26,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.reads:QuorumRead.__init__",
-                "        terms.r,\n        open=",
-                "        max(1, terms.r - 1),\n        open=",
+                "        quorum.r,\n        open=",
+                "        max(1, quorum.r - 1),\n        open=",
             ),
         ),
     ),

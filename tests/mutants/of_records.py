@@ -115,7 +115,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.writes:WriteCoordinator.write",
-                "if order.draft is None and order.context is None and not terms.keeps_latest:",
+                "if order.draft is None and order.context is None and not quorum.keeps_latest:",
                 "if False:",
             ),
         ),
@@ -164,7 +164,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.writes:WriteCoordinator._raise_stamp",
-                "order.context and not terms.strict",
+                "order.context and not quorum.strict",
                 "False",
             ),
         ),

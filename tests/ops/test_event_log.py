@@ -17,7 +17,7 @@ class Reader:
     def __init__(self) -> None:
         self.seen = 0
         self.states: dict[bytes, bytes] = {}
-        self.happenings: list[bytes] = []
+        self.notices: list[bytes] = []
         self.resets = 0
 
     def read(self, log: EventLog) -> None:
@@ -30,20 +30,20 @@ class Reader:
             if event.kind == "state":
                 self.states[name] = value
             else:
-                self.happenings.append(event.data)
+                self.notices.append(event.data)
         self.seen = log.last
 
 
 @given(STEPS)
 def test_a_client_that_reads_now_and_then_knows_the_present_states(steps: list[Step]) -> None:
-    """It gets each happening once and in order, unless it has to begin anew."""
+    """It gets each notice once and in order, unless it has to begin anew."""
     log, reader, states = EventLog(kept=5), Reader(), dict[bytes, bytes]()
     happened: list[bytes] = []
     for count, (step, number) in enumerate([*steps, ("read", 0)]):
         name, value = b"%d" % number, b"%d" % count
         if step == "happen":
             happened.append(value)
-            log.add_happening("happened", value)
+            log.add_notice("happened", value)
         elif step == "set":
             states[name] = value
             log.set_state("state", str(number), name + b"=" + value)
@@ -54,10 +54,10 @@ def test_a_client_that_reads_now_and_then_knows_the_present_states(steps: list[S
             reader.read(log)
             assert reader.states == states
     if reader.resets:
-        assert set(reader.happenings) <= set(happened)
-        assert reader.happenings == sorted(reader.happenings, key=int)
+        assert set(reader.notices) <= set(happened)
+        assert reader.notices == sorted(reader.notices, key=int)
     else:
-        assert reader.happenings == happened
+        assert reader.notices == happened
 
 
 def test_a_state_that_did_not_change_is_no_event() -> None:
@@ -68,14 +68,14 @@ def test_a_state_that_did_not_change_is_no_event() -> None:
     assert (log.last, log.after(1)) == (1, [])
 
 
-def test_only_the_latest_happenings_are_kept() -> None:
+def test_only_the_latest_notices_are_kept() -> None:
     """A client that misses an older one has to begin anew."""
     log = EventLog(kept=2)
     for number in range(1, 5):
-        log.add_happening("happened", b"%d" % number)
+        log.add_notice("happened", b"%d" % number)
     latest = [Event(4, "happened", b"4"), Event(3, "happened", b"3")]
-    assert log.latest_happenings(10) == latest
-    assert log.latest_happenings(1) == latest[:1]
+    assert log.latest_notices(10) == latest
+    assert log.latest_notices(1) == latest[:1]
     assert log.after(2) == latest[::-1]
     assert log.after(1) is None
 

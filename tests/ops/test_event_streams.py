@@ -48,7 +48,7 @@ class Node:
         self.log.set_state("members", name, json.dumps({"name": name, "bytes": size}).encode())
 
     def happen(self, text: str) -> None:
-        self.log.add_happening("happened", json.dumps({"text": text}).encode())
+        self.log.add_notice("happened", json.dumps({"text": text}).encode())
 
     def pass_time(self, seconds: float) -> None:
         self.clock.pump([1 / 16] * round(seconds * 16))
@@ -154,7 +154,7 @@ def test_a_client_that_comes_back_gets_what_it_missed() -> None:
     assert Watcher(node, first.id).read() == [HELLO, members(("n2", 2)), happened("two")]
 
 
-def test_a_connection_may_break_between_two_happenings() -> None:
+def test_a_connection_may_break_between_two_notices() -> None:
     """Each has an id of its own, so the client gets neither twice."""
     node = Node()
     watcher = Watcher(node)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.multicore.problem_rules import merge_problems
-from dynamo.kernel.events import HappeningReport
+from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.stories import Repeats
 from dynamo.kernel.quorum.counting import fault_clause
@@ -57,7 +57,7 @@ def test_what_the_processes_of_a_host_report_alike_is_told_once() -> None:
 
     def is_told(reporter: str, at: float, seconds: int) -> bool:
         text = f"Over after {seconds} s: The disk is full."
-        return not repeats.is_repeat(reporter, HappeningReport(1, at, "problem_ended", "", text))
+        return not repeats.is_repeat(reporter, NoticeReport(1, at, "problem_ended", "", text))
 
     assert is_told("n1", 0, 10)
     assert not is_told("n1/2", 4, 15)

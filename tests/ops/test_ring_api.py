@@ -118,11 +118,11 @@ class Desk:
         self.asked: list[tuple[Callable[[], Any], Deferred[Any]]] = []
         view: Any = self.view
         changer = None if static else self.changer
-        face = RingApi(view, changer, lambda: self.underway, self._aside, 3)
+        face = RingApi(view, changer, lambda: self.underway, self._in_thread, 3)
         self.site = site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100_000)
         self.client = Client(self.site)
 
-    def _aside(self, call: Callable[[], Any]) -> Deferred[Any]:
+    def _in_thread(self, call: Callable[[], Any]) -> Deferred[Any]:
         self.asked.append((call, Deferred()))
         return self.asked[-1][1]
 

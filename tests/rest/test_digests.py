@@ -24,7 +24,7 @@ def refusal(claim: Claim, found: bytes) -> BadRequest:
 def test_the_end_of_a_body_waits_for_the_thread_that_hashes_it(size: int, is_right: bool) -> None:
     data, jobs, ended = bytes(size), [], []
 
-    def aside(call: Callable[[], Any], /) -> Deferred[Any]:
+    def in_thread(call: Callable[[], Any], /) -> Deferred[Any]:
         jobs.append(Deferred().addCallback(lambda _: call()))
         return jobs[-1]
 
@@ -33,7 +33,7 @@ def test_the_end_of_a_body_waits_for_the_thread_that_hashes_it(size: int, is_rig
             pass
 
     claim = Claim("sha256", hashlib.sha256(data if is_right else b"").digest(), refusal)
-    body = CheckedBody(BufferedBody(data), [claim], aside=aside)
+    body = CheckedBody(BufferedBody(data), [claim], in_thread=in_thread)
     Deferred.fromCoroutine(read(body)).addBoth(ended.append)
     while jobs:
         assert not ended

@@ -54,7 +54,7 @@ def test_a_problem_that_gets_worse_is_not_called_over() -> None:
     world = world_of()
     texts: list[str] = []
     check = world.node("n1").self_check
-    check.tell = lambda happening: texts.append(happening.text)
+    check.tell = lambda notice: texts.append(notice.text)
     world.kill("n3")
     world.run_for(20)
     world.kill("n2")

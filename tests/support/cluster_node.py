@@ -20,7 +20,7 @@ from dynamo.errors import PeerUnreachable
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import Disk
@@ -256,7 +256,7 @@ class ScriptedView:
 
     def report_request(self, name: str, ok: bool) -> None: ...
 
-    def hindrance(self, name: str) -> str:
+    def blocker(self, name: str) -> str:
         return ""
 
     def note_reached(self) -> None: ...
@@ -335,7 +335,7 @@ class TestNode(Node):
         self.repair, self.census = tasks.anti_entropy, tasks._census
         self.tombstone_collector = tasks.tombstone_collector
         self.read_dependencies, self.keeper = parts.read_dependencies, parts.tree_responder
-        self.grace, self.refilling = parts.grace, parts.refilling
+        self.in_flight, self.refilling = parts.in_flight, parts.refilling
         if not self.cluster.gossips:
             # Gossip would give the node its actor and its incarnation.
             self.node_state.actor = self.node_state.actor or self.name
@@ -352,10 +352,10 @@ class TestNode(Node):
             self.view.layouts.report_synced(self.view.layout.version)
         self.reactor.callLater(0.1, self.report_transfers)
 
-    def _build_view(self, grace: GracePeriods) -> Any:
+    def _build_view(self, in_flight: WorkInFlight) -> Any:
         if not self.cluster.gossips:
             return ScriptedView(self.cluster, self.name)
-        view = super()._build_view(grace)
+        view = super()._build_view(in_flight)
         if self._speaks is not None:
             view.peers._mine = self.describe()
         return view

@@ -33,8 +33,8 @@ from dynamo.kernel.coordinator.requests import (
     RequestOptions,
     Upload,
     WriteResult,
+    never_leaves,
     require_client,
-    stays,
 )
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
@@ -96,10 +96,10 @@ class FakeCoordinator(Coordinator):
         properties: BucketProperties,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
         await self._enter("create_bucket", None)
-        require_client(left)
+        require_client(client_left)
         if name in self._buckets and self._buckets[name].is_there:
             raise BucketExists(name)
         return self.name, self._make(name, properties)
@@ -111,10 +111,10 @@ class FakeCoordinator(Coordinator):
         *,
         edit: Callable[[BucketProperties], BucketProperties],
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket, bool]:
         await self._enter("put_bucket", None)
-        require_client(left)
+        require_client(client_left)
         old = self._buckets.get(name)
         if old is None or not old.is_there:
             return self.name, self._make(name, properties), True
@@ -122,10 +122,14 @@ class FakeCoordinator(Coordinator):
         return self.name, self._buckets[name], False
 
     async def delete_bucket(
-        self, name: str, *, attempt: Attempt | None = None, left: Callable[[], bool] = stays
+        self,
+        name: str,
+        *,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
         await self._enter("delete_bucket", None)
-        require_client(left)
+        require_client(client_left)
         self._buckets[name] = self._bucket(name).delete(self._clock.tick(WALL_MS))
         return self.name, self._buckets[name]
 
@@ -159,7 +163,7 @@ class FakeCoordinator(Coordinator):
         expect: Literal["any", "absent", "present"] = "any",
         condition: object = None,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> WriteResult:
         await self._enter("put", options)
         found = self._bucket(bucket)
@@ -167,7 +171,7 @@ class FakeCoordinator(Coordinator):
             raise NotOffered("This bucket takes no conditional writes.")
         self._check_presence(bucket, key, expect, attempt)
         draft = self._draft(await self._read(upload), upload)
-        require_client(left)
+        require_client(client_left)
         if attempt is not None:
             draft = msgspec.structs.replace(draft, write=attempt.write)
             self._bytes[attempt.write] = self._bytes[b"w%d" % self._writes]
@@ -195,7 +199,7 @@ class FakeCoordinator(Coordinator):
         condition: object = None,
         version_id: str = "",
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> WriteResult:
         assert not version_id, "no bucket here keeps all versions"
         await self._enter("delete", options)
@@ -203,7 +207,7 @@ class FakeCoordinator(Coordinator):
         if condition is not None:
             raise NotOffered("This bucket takes no conditional writes.")
         self._check_presence(bucket, key, expect, attempt)
-        require_client(left)
+        require_client(client_left)
         return self._write(found, key, None, context)
 
     async def get(

@@ -16,13 +16,13 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
 PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
-MARKS = {
-    "dynamo.kernel.wire.context_token": ("FORMAT", "UNSIGNED_FORMAT"),
-    "dynamo.kernel.gossip.codec": ("VERSION",),
-    "dynamo.kernel.wire.peer_messages": ("FORMAT", "ENVELOPE"),
-    "dynamo.kernel.wire.row_codec": ("FORMAT",),
+FIRST_BYTES = {
+    "context_token": ("dynamo.kernel.wire.context_token", "FORMAT", "UNSIGNED_FORMAT"),
+    "gossip_codec": ("dynamo.kernel.gossip.codec", "VERSION"),
+    "peer_messages": ("dynamo.kernel.wire.peer_messages", "FORMAT", "ENVELOPE"),
+    "row_codec": ("dynamo.kernel.wire.row_codec", "FORMAT"),
 }
-"""The constants for first bytes, by module. Those whose name ends with `_FORMAT` are found too."""
+"""Modules with their constants for first bytes. Those that end with `_FORMAT` are found too."""
 
 
 def encoded_structs() -> list[type[msgspec.Struct]]:
@@ -40,11 +40,11 @@ def encoded_structs() -> list[type[msgspec.Struct]]:
 def describe_formats() -> set[str]:
     """Return a line for each table, first byte, tag, field, and value of an enum."""
     lines = {f"table {name}" for name in TABLES}
-    for name, marks in MARKS.items():
-        for constant, value in vars(import_module(name)).items():
-            if constant in marks or constant.endswith("_FORMAT"):
+    for name, (module, *constants) in FIRST_BYTES.items():
+        for constant, value in vars(import_module(module)).items():
+            if constant in constants or constant.endswith("_FORMAT"):
                 number = value[0] if isinstance(value, bytes) else value
-                lines.add(f"{name.rpartition('.')[2]}.{constant} is byte {number}")
+                lines.add(f"{name}.{constant} is byte {number}")
     for struct in encoded_structs():
         _name_of(inspect.type_info(struct), lines)
     return lines

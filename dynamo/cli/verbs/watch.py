@@ -78,9 +78,9 @@ def _print(session: Session, event: bytes, known: deque[bytes]) -> None:
     if session.as_json:
         click.echo(event)
         return
-    happening = json.loads(event)
-    at = moment(happening["at"], session.timing.wall(), with_seconds=True)
-    click.echo(f"{at}  {printable(happening['text'])}")
+    notice = json.loads(event)
+    at = moment(notice["at"], session.timing.wall(), with_seconds=True)
+    click.echo(f"{at}  {printable(notice['text'])}")
 
 
 def _failure(client: NodeClient, stream: HTTPResponse) -> Failure:

@@ -36,7 +36,7 @@ from dynamo.features.access.rules.entries import (
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.requests import Attempt, stays
+from dynamo.kernel.coordinator.requests import Attempt, never_leaves
 from dynamo.kernel.model.bucket import BucketProperties
 
 ID_MARK = "DK"
@@ -137,15 +137,17 @@ class AccessKeys:
         key_id: str,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> Revocation:
         """Revoke a key for good. All members that are up know it when this returns.
 
-        `left()` returns True once the client has gone, and then nothing is changed. Raises
+        `client_left()` returns True once the client has gone, and then nothing is changed. Raises
         `NoSuchKey`, `QuorumNotMet`, and `BadRequest` if the client has gone.
         """
         try:
-            await self.buckets.delete(key_entry_name(key_id), attempt=attempt, left=left)
+            await self.buckets.delete(
+                key_entry_name(key_id), attempt=attempt, client_left=client_left
+            )
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
         liveness = {member.name: member.liveness for member in self.buckets.view.members()}
@@ -161,7 +163,7 @@ class AccessKeys:
         right: Right,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> None:
         """Give a key a right.
 
@@ -178,14 +180,16 @@ class AccessKeys:
                 f"This key has {RIGHTS_MAX} rights in the bucket already. Take one away first.",
             )
         content = BucketProperties(entry=b"")
-        await self.buckets.make(right.entry_name, content, change=True, attempt=attempt, left=left)
+        await self.buckets.make(
+            right.entry_name, content, change=True, attempt=attempt, client_left=client_left
+        )
 
     async def disallow(
         self,
         right: Right,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> None:
         """Take a right away. Do nothing if the key does not have it.
 
@@ -193,7 +197,7 @@ class AccessKeys:
         and `BadRequest` if the client has gone.
         """
         with suppress(NoSuchBucket, Replaced):
-            await self.buckets.delete(right.entry_name, attempt=attempt, left=left)
+            await self.buckets.delete(right.entry_name, attempt=attempt, client_left=client_left)
 
     def secret_of(self, key_id: str, now: float) -> str:
         """Return the secret of a key. `now` is in seconds since the epoch.

@@ -190,7 +190,7 @@ class KeysApi:
         refuse_unheeded(request.head.fields)
         name = decode_path(key_id.encode())
         revoked = await self._keys.revoke(
-            name, attempt=read_attempt(request), left=request.has_client_left
+            name, attempt=read_attempt(request), client_left=request.has_client_left
         )
         return json_answer(_RevokedKey(name, revoked.known_to, revoked.unknown_to))
 
@@ -230,7 +230,7 @@ class KeysApi:
         await self._keys.allow(
             Right(found.bucket_id, holder, wanted.right, prefix),
             attempt=read_attempt(request),
-            left=request.has_client_left,
+            client_left=request.has_client_left,
         )
         return json_answer(_RightInBucket(holder, wanted.right, prefix or None))
 
@@ -254,7 +254,7 @@ class KeysApi:
             wanted = given.get("right", right.right), given.get("prefix", right.prefix)
             if wanted == (right.right, right.prefix):
                 await self._keys.disallow(
-                    right, attempt=read_attempt(request), left=request.has_client_left
+                    right, attempt=read_attempt(request), client_left=request.has_client_left
                 )
         return Answer(204, [])
 

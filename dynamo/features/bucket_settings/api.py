@@ -194,7 +194,10 @@ class SettingsApi:
         for setting in named or _ACTIONS:
             request.access.require(f"Put{_ACTIONS[setting]}", name)
         changed = await self.coordinator.change_documents(
-            name, changes.documents, attempt=read_attempt(request), left=request.has_client_left
+            name,
+            changes.documents,
+            attempt=read_attempt(request),
+            client_left=request.has_client_left,
         )
         settings = _settings_json(changed)
         return json_answer(_Settings(**{each: getattr(settings, each) for each in named}))

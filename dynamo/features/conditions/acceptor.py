@@ -98,8 +98,8 @@ class Acceptor:
             return Promised(records.read(*place, whole=False), proposal, self.view.hint_holders())
 
     async def _accept(self, proposal: Proposal) -> PeerReply:
-        place, grace = (proposal.bucket_id, proposal.key), self.records.grace
-        since = grace.enter()
+        place, in_flight = (proposal.bucket_id, proposal.key), self.records.in_flight
+        since = in_flight.enter()
         try:
             async with self._turns.of(place):
                 await self._get_ready(place, proposal.ballot)
@@ -109,7 +109,7 @@ class Acceptor:
                 later = await self.store(proposal)
                 return Outbid(later) if later else Accepted()
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
 
     async def _get_ready(self, place: tuple[bytes, bytes], ballot: int) -> None:
         """Do all that a vote has to wait for. Raises `NotReady` if this node must not vote."""

@@ -19,7 +19,7 @@ class MajorityInquiry(Inquiry[Any]):
     """A question to as few owners as make a majority with those that are `done` already.
 
     It also ends if an owner is `Outbid`. The request that began at the moment `since` of
-    `GracePeriods` counts as in progress while any question is open, even after the wait.
+    `WorkInFlight` counts as in progress while any question is open, even after the wait.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class MajorityInquiry(Inquiry[Any]):
     ) -> None:
         """The owners in `first` are asked before the others."""
         view, self._quorum, self._known = replication.view, preference.majorities, frozenset(done)
-        self._grace, self._since = replication.grace, since
+        self._in_flight, self._since = replication.in_flight, since
         me, costs = view.name, {}
         for name in preference.all_owners:
             if name not in done:
@@ -62,18 +62,18 @@ class MajorityInquiry(Inquiry[Any]):
         raise QuorumNotMet(operation, *self._quorum.shortfall(self._known.union(self.answers)), why)
 
     def ask(self, name: str, asked: Deferred[Any]) -> None:
-        self._grace.enter(self._since)
+        self._in_flight.enter(self._since)
         Inquiry.ask(self, name, asked)
 
     def note_answer(self, name: str, answer: Any) -> None:
         self.answers[name] = answer
         if type(answer) is Outbid:
             self.outbid = answer
-        self._grace.leave(self._since)
+        self._in_flight.leave(self._since)
 
     def note_error(self, name: str, error: BaseException) -> None:
         Inquiry.note_error(self, name, error)
-        self._grace.leave(self._since)
+        self._in_flight.leave(self._since)
 
     def is_enough(self) -> bool:
         return self.outbid is not None or self.suffice(self.answers.keys())

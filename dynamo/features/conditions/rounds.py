@@ -30,7 +30,7 @@ class RoundLost(Exception):
 class Round:
     """An attempt to decide the next conditional write of a file.
 
-    `blank` has the file and the ballot. `since` is the moment of `GracePeriods` at which the round
+    `blank` has the file and the ballot. `since` is the moment of `WorkInFlight` at which the round
     began, and `until` its deadline. The methods raise `RoundLost`, `QuorumNotMet` and
     `StorageFull`.
     """
@@ -39,16 +39,16 @@ class Round:
         self,
         write_back: WriteBack,
         blank: Proposal,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         since: int,
         until: float,
     ) -> None:
         self._replication = replication = write_back.replication
         self._preferences, self._pace, self._until = write_back.preferences, write_back.pace, until
-        self.blank, self.terms, self.since = blank, terms, since
+        self.blank, self.quorum, self.since = blank, quorum, since
         self.place = (blank.bucket_id, blank.key)
         self._layout = replication.view.layout
-        self._owners = self._preferences.preference_list(*self.place, terms.copies, True)
+        self._owners = self._preferences.preference_list(*self.place, quorum.copies, True)
         self._voters: dict[str, PeerReply] = {}
         """The last replies of the owners. Those that have answered are asked first again."""
         self.copies: dict[str, Record] = {}
@@ -129,11 +129,11 @@ class Round:
 
     def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
         """Send a record to its present owners, of which a majority must store it."""
-        place, terms = (self.blank.bucket_id, key), self.terms
-        preference = self._preferences.preference_list(*place, terms.copies, True)
+        place, quorum = (self.blank.bucket_id, key), self.quorum
+        preference = self._preferences.preference_list(*place, quorum.copies, True)
         most = max(needed for _, needed in preference.majorities.groups)
-        if terms.w < most:  # The ring has grown since the request began.
-            terms = attrs.evolve(terms, w=most)
-        spread = ReplicaFanOut(self._replication, place, terms, preference, self.since)
+        if quorum.w < most:  # The ring has grown since the request began.
+            quorum = attrs.evolve(quorum, w=most)
+        spread = ReplicaFanOut(self._replication, place, quorum, preference, self.since)
         spread.start(record)
         return spread

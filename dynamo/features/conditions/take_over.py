@@ -97,9 +97,9 @@ class ProposalTakeOver:
     async def _copy(self, name: str, ballot: int) -> None:
         """Have a member promise the ballot, and store its proposals for files that this node
         owns."""
-        grace, after = self.acceptor.records.grace, b""
+        in_flight, after = self.acceptor.records.in_flight, b""
         while True:
-            since = grace.enter()
+            since = in_flight.enter()
             try:
                 reply = _proposals(
                     name, await self.view.replica(name).call(TakeOver(ballot, after))
@@ -107,7 +107,7 @@ class ProposalTakeOver:
                 for proposal in filter(self._is_owned, reply.proposals):
                     await self._store(proposal)
             finally:
-                grace.leave(since)
+                in_flight.leave(since)
             if reply.last <= after:
                 return
             after = reply.last

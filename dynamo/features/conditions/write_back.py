@@ -47,7 +47,7 @@ class WriteBack:
         place: tuple[bytes, bytes],
         record: Record,
         copies: Mapping[str, Record],
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         since: int,
     ) -> tuple[str, ...]:
         """Return when a majority of each ring knows all that `record` does.
@@ -57,16 +57,16 @@ class WriteBack:
         """
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
-        view, until = self.replication.view, self.pace.clock.seconds() + terms.timeout
-        owners = self._owners(place, record, terms)
-        latest = terms.keeps_latest
+        view, until = self.replication.view, self.pace.clock.seconds() + quorum.timeout
+        owners = self._owners(place, record, quorum)
+        latest = quorum.keeps_latest
         having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
         if owners.majorities.is_met(set(having)):
             return ()
         having += await self._find_copies(place, record, owners, copies, having, latest)
         if owners.majorities.is_met(set(having)):
             return ()
-        whole = await fetch_contents(view, self.pace, place, record, copies, terms)
+        whole = await fetch_contents(view, self.pace, place, record, copies, quorum)
         merge = Merge(*place, whole, latest)
 
         def send(name: str) -> Deferred[object]:
@@ -77,10 +77,10 @@ class WriteBack:
         return tuple(sent.answers)
 
     def _owners(
-        self, place: tuple[bytes, bytes], record: Record, terms: QuorumOptions
+        self, place: tuple[bytes, bytes], record: Record, quorum: QuorumOptions
     ) -> PreferenceList:
         """Return the owners in the rings that must have a record."""
-        owners = self.preferences.preference_list(*place, terms.copies, True)
+        owners = self.preferences.preference_list(*place, quorum.copies, True)
         if owners.second_ring is None or all(v.size <= INLINE_MAX for v in record.versions):
             return owners
         is_old = wall_ms_of(record.newest_stamp()) < self.wall_ms() - SETTLED_MS

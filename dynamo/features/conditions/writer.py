@@ -65,7 +65,7 @@ class ConditionalOrder:
     key: str
     condition: Condition
     attempt: Attempt
-    left: Callable[[], bool]
+    client_left: Callable[[], bool]
 
     @property
     def write(self) -> bytes:
@@ -103,18 +103,18 @@ class ConditionalWriter:
     _ballots: BallotClock = attrs.field(factory=BallotClock)
     _turns: KeyLocks = attrs.field(factory=KeyLocks)
 
-    def is_offered(self, terms: QuorumOptions) -> bool:
+    def is_offered(self, quorum: QuorumOptions) -> bool:
         """Return True if a write with these options can have a condition."""
         protocol = self.writer.replication.view.protocol
-        return terms.is_exact and protocol.all_speak(CONDITIONAL_WRITES)
+        return quorum.is_exact and protocol.all_speak(CONDITIONAL_WRITES)
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
         """Refuse an order before its body is read, if that is possible and saves much.
 
         Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
         """
-        bucket, terms = order.settings()
-        if not terms.is_exact:
+        bucket, quorum = order.settings()
+        if not quorum.is_exact:
             raise NotOffered(
                 "Conditional writes need a bucket with conflicts: latest and quorum: strict, and a "
                 "majority of its copies for w. Buckets that are made through S3 have that. Change "
@@ -127,7 +127,7 @@ class ConditionalWriter:
                 f"Conditional writes need release 0.2 or later on all nodes. Upgrade {older}."
             )
         if is_large:
-            await self._refuse_by_read(order, bucket, terms)
+            await self._refuse_by_read(order, bucket, quorum)
 
     async def write(self, order: ConditionalOrder, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file, if the condition holds.
@@ -135,21 +135,21 @@ class ConditionalWriter:
         Raises `PreconditionFailed` or `NoSuchFile` if it is certain that the request never takes
         effect. After other errors, it may.
         """
-        writer, (bucket, terms) = self.writer, order.settings()
+        writer, (bucket, quorum) = self.writer, order.settings()
         earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
         request = _Request(order, draft, writer.hybrid.tick(writer.wall_ms()) - earlier)
         place, until = (
             (bucket.bucket_id, order.key.encode()),
-            writer.clock.seconds() + terms.timeout,
+            writer.clock.seconds() + quorum.timeout,
         )
         await writer.replication.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         async with self._turns.of(place):
-            require_client(order.left)
+            require_client(order.client_left)
             if writer.clock.seconds() < until and self._fails_here(order, bucket):
-                await self._refuse_by_read(order, bucket, terms)
-            return await self._run(place, terms, until, lambda one: self._go_on(request, one))
+                await self._refuse_by_read(order, bucket, quorum)
+            return await self._run(place, quorum, until, lambda one: self._go_on(request, one))
 
-    async def close(self, proposal: Proposal, terms: QuorumOptions) -> int:
+    async def close(self, proposal: Proposal, quorum: QuorumOptions) -> int:
         """Complete or close all proposals for a file. Return the ballot of that decision."""
 
         async def decide_nothing(one: Round) -> int:
@@ -160,24 +160,24 @@ class ConditionalWriter:
         place = (proposal.bucket_id, proposal.key)
         self._ballots.observe(self.writer.wall_ms(), proposal.ballot)
         async with self._turns.of(place):
-            until = self.writer.clock.seconds() + terms.timeout
-            return await self._run(place, terms, until, decide_nothing)
+            until = self.writer.clock.seconds() + quorum.timeout
+            return await self._run(place, quorum, until, decide_nothing)
 
     async def _run(
         self,
         place: tuple[bytes, bytes],
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         until: float,
         go_on: Callable[[Round], Awaitable[T]],
     ) -> T:
         """Return the result of `go_on` for the first round that finds no proposal open and is not
         lost."""
-        writer, grace, losses = self.writer, self.writer.replication.grace, 0
+        writer, in_flight, losses = self.writer, self.writer.replication.in_flight, 0
         while writer.clock.seconds() < until:
             blank = Proposal(*place, self._ballots.next(writer.wall_ms()))
-            since = grace.enter()
+            since = in_flight.enter()
             try:
-                one = Round(self.write_back, blank, terms, since, until)
+                one = Round(self.write_back, blank, quorum, since, until)
                 unfinished = await one.prepare()
                 if unfinished is None:
                     return await go_on(one)
@@ -186,7 +186,7 @@ class ConditionalWriter:
             except RoundLost as lost:
                 self._ballots.observe(writer.wall_ms(), lost.ballot)
             finally:
-                grace.leave(since)
+                in_flight.leave(since)
             losses += 1
             longest = min(PAUSE_S[0] * 2 ** (losses + 1), PAUSE_S[1])
             await deferLater(writer.clock, self.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
@@ -200,8 +200,8 @@ class ConditionalWriter:
     async def _go_on(self, request: _Request, one: Round) -> WriteResult:
         """End a request in a round that a majority has promised."""
         order, known = request.order, one.known
-        bucket, terms = order.settings()
-        if not terms.is_exact or terms.copies != one.terms.copies:
+        bucket, quorum = order.settings()
+        if not quorum.is_exact or quorum.copies != one.quorum.copies:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
         if known.has_write(request.order.write):
             return await self._earlier_answer(request, bucket, one)
@@ -219,7 +219,7 @@ class ConditionalWriter:
         if versioning_of(bucket.properties):
             # The new version has a record of its own, and so it does not carry this one along.
             await self._confirm(one)
-            newest = await self._newest(bucket, order.key, terms)
+            newest = await self._newest(bucket, order.key, quorum)
             current = _current(newest)
         else:
             current = next(iter(known.siblings()), None)
@@ -256,7 +256,7 @@ class ConditionalWriter:
             after = max(after, newest.stamp, newest.version.stamp)
         stamp = writer.hybrid.tick(writer.wall_ms(), after=after)
         proposal = proposals.propose_version(one.blank, draft, stamp, known, versioning, newest)
-        require_client(request.order.left)
+        require_client(request.order.client_left)
         if not (request.has_proposed or request.order.may_be_repeated):
             request.began = stamp - 1
         request.has_proposed = True
@@ -268,9 +268,9 @@ class ConditionalWriter:
         await self._confirm(one)
         record, version_id = one.known, ""
         if versioning_of(bucket.properties):
-            terms = self._for_reads(one.terms)
+            quorum = self._for_reads(one.quorum)
             _, tries = await self.versions.tries(
-                bucket.bucket_id, terms, request.order.key, request.order.write
+                bucket.bucket_id, quorum, request.order.key, request.order.write
             )
             version_id, record = tries[0] if tries else ("", record)
         acks = {name: copy.context for name, copy in one.copies.items()}
@@ -297,7 +297,7 @@ class ConditionalWriter:
 
     async def _confirm(self, one: Round) -> None:
         """Return when a majority has the record that the round has found."""
-        await self.write_back.confirm(one.place, one.known, one.copies, one.terms, one.since)
+        await self.write_back.confirm(one.place, one.known, one.copies, one.quorum, one.since)
 
     # Refusing by a read. That disturbs no round of another node.
 
@@ -313,33 +313,36 @@ class ConditionalWriter:
         return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None
 
     async def _refuse_by_read(
-        self, order: ConditionalOrder, bucket: Bucket, terms: QuorumOptions
+        self, order: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
     ) -> None:
         """Raise the error for an order if a read shows that its condition does not hold."""
         if order.may_be_repeated:
             return
         if versioning_of(bucket.properties):
-            refusal = order.condition(_current(await self._newest(bucket, order.key, terms)))
+            refusal = order.condition(_current(await self._newest(bucket, order.key, quorum)))
         else:
-            place, grace = (bucket.bucket_id, order.key.encode()), self.writer.replication.grace
-            since = grace.enter()
+            place, in_flight = (
+                (bucket.bucket_id, order.key.encode()),
+                self.writer.replication.in_flight,
+            )
+            since = in_flight.enter()
             try:
-                found = await self.writer.reader.read(*place, self._for_reads(terms), False)
+                found = await self.writer.reader.read(*place, self._for_reads(quorum), False)
                 refusal = order.condition(next(iter(found.record.siblings()), None))
                 if refusal is not None:
-                    await self.write_back.confirm(place, found.record, found.records, terms, since)
+                    await self.write_back.confirm(place, found.record, found.records, quorum, since)
             finally:
-                grace.leave(since)
+                in_flight.leave(since)
         if refusal is not None:
             raise _error(refusal, bucket, order)
 
-    async def _newest(self, bucket: Bucket, key: str, terms: QuorumOptions) -> FileVersion | None:
-        return (await self.versions.newest(bucket, self._for_reads(terms), key))[0]
+    async def _newest(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> FileVersion | None:
+        return (await self.versions.newest(bucket, self._for_reads(quorum), key))[0]
 
-    def _for_reads(self, terms: QuorumOptions) -> QuorumOptions:
+    def _for_reads(self, quorum: QuorumOptions) -> QuorumOptions:
         """Return the options of a write as those for a read of a majority."""
-        n = min(terms.copies, len(self.writer.replication.view.ring.hosts))
-        return attrs.evolve(terms, n=n, kept=n, r=majority(n))
+        n = min(quorum.copies, len(self.writer.replication.view.ring.hosts))
+        return attrs.evolve(quorum, n=n, kept=n, r=majority(n))
 
 
 def _current(newest: FileVersion | None) -> Version | None:

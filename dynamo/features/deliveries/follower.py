@@ -175,10 +175,8 @@ class Follower:
         del told["position"], told["since_ms"], told["skips_before_ms"], told["refused"]
         now_ms = self._tools.wall_ms()
         is_unreadable = bool(self._unreadable[0])
-        if (hindrance := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[
-            0
-        ]:
-            told["failing_since_ms"], told["last_error"] = hindrance
+        if (blocker := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[0]:
+            told["failing_since_ms"], told["last_error"] = blocker
             told["last_error_ms"] = now_ms
         times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
         oldest_ms = max(min(times, default=now_ms), delivery.created_ms)

@@ -189,14 +189,14 @@ class DeliveryService:
         """Ask the members on which this one relies."""
         members = self._relied_on
         replies = await self._ask(members, DeliveriesRead(True))
-        before = self._hindrances()
+        before = self._blockers()
         self._silences = Counter({n: self._silences[n] + 1 for n in members if n not in replies})
         heard = {**self._heard, **replies}
         self._heard = {name: heard[name] for name in members if name in heard}
-        if self._hindrances() != before:
+        if self._blockers() != before:
             self._assigned_at = None
 
-    def _hindrances(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
+    def _blockers(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
         """Return the targets that other members lack. None stands for a silent member."""
         lacking = {name: reply.lacking for name, reply in self._heard.items() if reply.lacking}
         silent = [name for name, count in self._silences.items() if count >= SILENCES_MAX]
@@ -242,14 +242,14 @@ class DeliveryService:
         members = [member.name for member in view.ring.members] if view.joined else []
         up = {name for name in members if view.is_healthy(name) or view.is_doubtful(name)}
         up -= set(view.protocol.members_before(HOSTS_AND_FEEDS))
-        hindrances = {**self._hindrances(), view.name: self._lacking()}
+        blockers = {**self._blockers(), view.name: self._lacking()}
         relied_on: set[str] = set()
         self._senders = {}
         for order in (each for orders in self._orders.values() for each in orders if members):
             self._senders[order] = ""
             for name in filter(up.__contains__, sending_order(members, *order[1:])):
                 relied_on.add(name)
-                lacking = hindrances.get(name, ())
+                lacking = blockers.get(name, ())
                 if lacking is not None and order.target not in lacking:
                     self._senders[order] = name
                     break

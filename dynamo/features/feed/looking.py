@@ -57,26 +57,26 @@ class Looker:
     async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
         """Return what is found of some files. Those that too few owners can tell are missing."""
         coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
-        terms = attrs.evolve(coordinator.terms(self.bucket, MAJORITY, "read"), is_exact=True)
+        quorum = attrs.evolve(coordinator.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True)
         prefer = coordinator.preferences.preference_list
-        owners = {file: prefer(bucket_id, file, terms.copies, True) for file in files}
+        owners = {file: prefer(bucket_id, file, quorum.copies, True) for file in files}
         findings: dict[bytes, FileFinding] = {}
         slow: dict[bytes, Deferred[FileFinding | None]] = {}
-        grace = coordinator.repairer.grace
-        since = grace.enter()
+        in_flight = coordinator.repairer.in_flight
+        since = in_flight.enter()
         try:
             for file, copies in (await self._fetch_copies(owners)).items():
-                found = self._find_in_copies(file, copies, owners[file], terms.keeps_latest)
+                found = self._find_in_copies(file, copies, owners[file], quorum.keeps_latest)
                 if found is not None:
                     findings[file] = found
                 else:
-                    reading = self._find_by_read(file, copies, owners[file], terms, since)
+                    reading = self._find_by_read(file, copies, owners[file], quorum, since)
                     slow[file] = Deferred.fromCoroutine(reading)
             for file, read in slow.items():
                 if (found := await read) is not None:
                     findings[file] = found
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
         return findings
 
     async def _fetch_copies(
@@ -143,7 +143,7 @@ class Looker:
         file: bytes,
         copies: Mapping[str, FileCopy],
         owners: PreferenceList,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         since: int,
     ) -> FileFinding | None:
         """Bring the copies to a majority of the owners, and read the file. None if that fails."""
@@ -151,14 +151,14 @@ class Looker:
             self.why_held = _explain_hold(copies, owners)
             return None
         sound = {name: copy.records for name, copy in copies.items() if copy.records is not None}
-        merged = merge_records([*sound.values()], latest=terms.keeps_latest)
+        merged = merge_records([*sound.values()], latest=quorum.keeps_latest)
         coordinator, by_key = self.coordinator, {n: r.by_key(file) for n, r in sound.items()}
         try:
             for key, record in merged.by_key(file).items():
                 held = {name: records.get(key, EMPTY) for name, records in by_key.items()}
                 place = (self.bucket.bucket_id, key)
-                await coordinator.write_back.confirm(place, record, held, terms, since)
-            newest, _ = await coordinator.versions.newest(self.bucket, terms, file.decode())
+                await coordinator.write_back.confirm(place, record, held, quorum, since)
+            newest, _ = await coordinator.versions.newest(self.bucket, quorum, file.decode())
         except DynamoError as error:
             corrupt = copies.keys() - sound.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt):

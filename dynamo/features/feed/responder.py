@@ -39,7 +39,7 @@ class FeedResponder:
     """The highest order that a look has named."""
 
     _marked: tuple[int, int] = (0, 0)
-    """A moment of `GracePeriods`, and its time."""
+    """A moment of `WorkInFlight`, and its time."""
 
     _resolved_ms: int = 0
 
@@ -78,10 +78,10 @@ class FeedResponder:
 
     def _resolve(self, now_ms: int) -> int:
         """Return `MemberNews.resolved_ms`: a time from which no work and no hint is left."""
-        grace = self.records.grace
-        if grace.has_passed(self._marked[0]) and not self.records.hints.has_any():
-            self._resolved_ms, self._marked = self._marked[1], (grace.mark_moment(), now_ms)
-            if grace.has_passed(self._marked[0]):
+        in_flight = self.records.in_flight
+        if in_flight.has_passed(self._marked[0]) and not self.records.hints.has_any():
+            self._resolved_ms, self._marked = self._marked[1], (in_flight.mark_moment(), now_ms)
+            if in_flight.has_passed(self._marked[0]):
                 self._resolved_ms = now_ms
         return self._resolved_ms
 

@@ -114,18 +114,18 @@ async def forward_or_reserve(
     older = first_release_members(view.protocol)
     if not older or not any(name in older for name in names):
         return await reserve(order, names)
-    patience = min(FORWARD_S, order.terms.timeout)
+    patience = min(FORWARD_S, order.quorum.timeout)
     refusal: DynamoError | None = None
     for is_older, group in groupby(names, older.__contains__):
         if not is_older:
-            hurried = replace(order, terms=attrs.evolve(order.terms, timeout=patience))
+            hurried = replace(order, quorum=attrs.evolve(order.quorum, timeout=patience))
             try:
                 return await reserve(hurried, list(group))
             except (QuorumNotMet, StorageFull, Overloaded) as error:
                 refusal = error
             continue
         for name in group:
-            require_client(order.left)
+            require_client(order.client_left)
             try:
                 asked = view.replica(name).call(_coordinate(order, stamp))
                 return _result(order, await asked.addTimeout(patience, clock))
@@ -135,21 +135,21 @@ async def forward_or_reserve(
                 refusal = error
     if isinstance(refusal, QuorumNotMet | StorageFull | Overloaded):
         raise refusal
-    raise QuorumNotMet("write", 0, order.terms.w, str(refusal))
+    raise QuorumNotMet("write", 0, order.quorum.w, str(refusal))
 
 
 def _coordinate(order: WriteOrder, stamp: int) -> Coordinate:
-    terms = order.terms
+    quorum = order.quorum
     return Coordinate(
         order.bucket_id,
         order.key,
         None if order.draft is None else FirstDraft.of(order.draft),
         None if order.context is None else dict(order.context),
-        terms.n,
-        terms.w,
-        terms.strict,
-        terms.keeps_latest,
-        terms.timeout,
+        quorum.n,
+        quorum.w,
+        quorum.strict,
+        quorum.keeps_latest,
+        quorum.timeout,
         stamp,
     )
 

@@ -40,7 +40,7 @@ class FirstReleaseRequests:
             # The sender has asked another node since. This try could replace a newer write.
             raise NotReady("This node stood still while the write waited for it.")
         kept = self.buckets.buckets.copies_of(op.bucket_id, self.buckets.defaults.n)
-        terms = QuorumOptions(
+        quorum = QuorumOptions(
             n=op.n,
             kept=min(op.n, kept),
             r=1,
@@ -55,7 +55,7 @@ class FirstReleaseRequests:
                 key=op.key,
                 draft=None if op.draft is None else op.draft.draft(),
                 context=op.context,
-                terms=terms,
+                quorum=quorum,
                 after=op.stamp,
             )
         )

@@ -76,29 +76,31 @@ class FileExpiry:
         # The rules are applied again for each change. Clients may lock a version meanwhile, or
         # delete the delete marker above it.
         while len(done) < CHANGES_MAX:
-            left = require_recent_read(self.coordinator.writer.clock)
+            client_left = require_recent_read(self.coordinator.writer.clock)
             try:
                 found = await self.coordinator.find_bucket(bucket)
                 change = await self._next(found, key)
                 if change is None or change[0].id in done:
                     return
                 done.add(change[0].id)
-                await self._carry_out(found, *change, left)
+                await self._carry_out(found, *change, client_left)
             except (NoSuchBucket, NotReady):
                 # After `NotReady` this process was stopped. The next look through the bucket
                 # decides.
                 return
 
     async def _carry_out(
-        self, bucket: Bucket, file: FileVersion, action: Action, left: Callable[[], bool]
+        self, bucket: Bucket, file: FileVersion, action: Action, client_left: Callable[[], bool]
     ) -> None:
         if action == "hide":
-            await self._hide(bucket, file, left)
+            await self._hide(bucket, file, client_left)
         else:
             place = self._place_of(bucket, file, file.id)
             notes = join_documents(file.version.notes, make_documents({EXPIRED: "true"}))
             expired = msgspec.structs.replace(file.version, notes=notes)
-            await remove_version(self.coordinator, place, expired, options=STRICT, left=left)
+            await remove_version(
+                self.coordinator, place, expired, options=STRICT, client_left=client_left
+            )
 
     async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
         """Give up an upload that began at `begun_ms`, if it is still time for that."""
@@ -126,10 +128,12 @@ class FileExpiry:
             marker = review.finish()
             return None if marker is None else (marker, "delete")
 
-        terms = coordinator.terms(bucket, STRICT, "read")
-        return await coordinator.versions.scan(bucket.bucket_id, terms, key, FETCH, look)
+        quorum = coordinator.quorum_for(bucket, STRICT, "read")
+        return await coordinator.versions.scan(bucket.bucket_id, quorum, key, FETCH, look)
 
-    async def _hide(self, bucket: Bucket, file: FileVersion, left: Callable[[], bool]) -> None:
+    async def _hide(
+        self, bucket: Bucket, file: FileVersion, client_left: Callable[[], bool]
+    ) -> None:
         """Put a delete marker on top of a version.
 
         While versioning is suspended, the marker takes the place of the version `null`, as it does
@@ -151,7 +155,9 @@ class FileExpiry:
                 return  # Somebody has written the file since.
             follows = place_behind(place.record, file) if is_between else None
             draft = msgspec.structs.replace(draft, stamp=stamp, follows=follows)
-        await replace_version(self.coordinator, place, draft, options=STRICT, left=left)
+        await replace_version(
+            self.coordinator, place, draft, options=STRICT, client_left=client_left
+        )
 
     def _place_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
         """Return the place of a version, as `replace_version` and `remove_version` need it."""

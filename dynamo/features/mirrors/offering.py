@@ -229,8 +229,8 @@ class Offering:
             return True
         # What is stored there may come back. So a read here must never go back in time by chance.
         bucket = self.originals.bucket
-        terms = self.originals.coordinator.terms(bucket, STRICT, "read")
-        return reply.is_yours and (terms.is_exact or not terms.keeps_latest)
+        quorum = self.originals.coordinator.quorum_for(bucket, STRICT, "read")
+        return reply.is_yours and (quorum.is_exact or not quorum.keeps_latest)
 
     def _first_offer(self, state: Original) -> Offer:
         version = state.version

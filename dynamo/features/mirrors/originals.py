@@ -171,7 +171,7 @@ class Originals:
         """Return the state of each record of a file, the oldest version first."""
         if not versioning_of(self.bucket.properties):
             return [await self.read_one(wanted, NULL)]
-        terms = self.coordinator.terms(self.bucket, STRICT, "listing")
+        quorum = self.coordinator.quorum_for(self.bucket, STRICT, "listing")
 
         async def collect(merge: MergedScan) -> list[Original]:
             found: list[Original] = []
@@ -181,14 +181,14 @@ class Originals:
                     raise DeliveryFailed(f"The file has more than {VERSIONS_MAX} versions.")
             return found
 
-        grace, bucket_id = self.coordinator.repairer.grace, self.bucket.bucket_id
-        since = grace.enter()
+        in_flight, bucket_id = self.coordinator.repairer.in_flight, self.bucket.bucket_id
+        since = in_flight.enter()
         try:
             found = await self.coordinator.versions.scan(
-                bucket_id, terms, wanted.key, FETCH, collect
+                bucket_id, quorum, wanted.key, FETCH, collect
             )
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
         if not any(each.version.stamp >= _stamp(wanted.reported) for each in found):
             self._wait_for_owners(wanted)
         if found and self.announce is not None:

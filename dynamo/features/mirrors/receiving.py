@@ -108,8 +108,8 @@ class Receiver:
 
     async def _reply(self, offer: Offer) -> Reply:
         # No tombstone is purged between the read and the write.
-        grace = self.coordinator.repairer.grace
-        since = grace.enter()
+        in_flight = self.coordinator.repairer.in_flight
+        since = in_flight.enter()
         try:
             check_offer(offer, self.coordinator.writer.wall_ms())
             for action in list_actions(offer):
@@ -126,7 +126,7 @@ class Receiver:
         except DynamoError as error:
             return Reply("refused", reason=str(error))
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
 
     async def _take(self, offer: Offer) -> Reply:
         found = await self.coordinator.get(
@@ -293,16 +293,19 @@ async def write_record(
 ) -> None:
     """Store a content in a record, as the version that `finish` makes of its draft."""
     key = record.encode()
-    terms, write = coordinator.terms(bucket, STRICT, "write"), coordinator.bodies.write_id(None)
-    received = await coordinator.contents.receive(upload, bucket, key, terms, write)
+    quorum, write = (
+        coordinator.quorum_for(bucket, STRICT, "write"),
+        coordinator.bodies.write_id(None),
+    )
+    received = await coordinator.contents.receive(upload, bucket, key, quorum, write)
     try:
-        terms = coordinator.terms(bucket, STRICT, "write")
-        order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, terms)
+        quorum = coordinator.quorum_for(bucket, STRICT, "write")
+        order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, quorum)
         await coordinator.writer.write(order)
     except BaseException:
         coordinator.bodies.discard(received)
         raise
-    coordinator.contents.release_fallbacks(received, bucket, key, terms)
+    coordinator.contents.release_fallbacks(received, bucket, key, quorum)
 
 
 def _digest(*texts: str) -> str:

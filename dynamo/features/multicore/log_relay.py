@@ -90,7 +90,7 @@ class LogRelay:
 
     def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
         """Return True if another process has just logged this. All see what other nodes do."""
-        # Each process has its own cause for a happening, such as the member that has told it.
+        # Each process has its own cause for a notice, such as the member that has told it.
         message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
         now = event["log_time"]
         first, at = self._told.get(message, (index, now))

@@ -53,11 +53,11 @@ log = logging.make_logger()
 
 
 class HostSupervisor(Service):
-    """The processes of a host, as a Twisted service. `aside` runs calls in another thread."""
+    """The processes of a host, as a Twisted service. `in_thread` runs calls in another thread."""
 
-    def __init__(self, host: Preparation, reactor: Any, relay: LogRelay, aside: Run) -> None:
+    def __init__(self, host: Preparation, reactor: Any, relay: LogRelay, in_thread: Run) -> None:
         self._host, self._node = host, host.config.node
-        self._reactor, self._relay, self._aside = reactor, relay, aside
+        self._reactor, self._relay, self._in_thread = reactor, relay, in_thread
         self._children: dict[int, Child] = {}
         self._began: dict[int, float] = {}
         self._ends: dict[int, int] = {}
@@ -265,7 +265,7 @@ class HostSupervisor(Service):
                 log.error("{why} The next start of this node tries again.", why=why)
 
         clear = directories.delete if has_handed_over else directories.set_aside
-        self._aside(partial(clear, folder)).addCallbacks(cleared, failed)
+        self._in_thread(partial(clear, folder)).addCallbacks(cleared, failed)
 
     def _refuse(self, why: str) -> None:
         self.running = False

@@ -227,8 +227,10 @@ class RestoreWork:
             await self._write_again(told, told.source)
         else:
             require_versioning(now.bucket)
-            left, guard = self.request.has_client_left, access.guard_of(name, key)
-            await self.coordinator.delete(name, key, options=STRICT, condition=guard, left=left)
+            client_left, guard = self.request.has_client_left, access.guard_of(name, key)
+            await self.coordinator.delete(
+                name, key, options=STRICT, condition=guard, client_left=client_left
+            )
 
     async def _write_again(self, told: RestoredFile, version_id: str) -> None:
         access, name, key = self.request.access, self.bucket.name, told.key
@@ -242,9 +244,9 @@ class RestoreWork:
         if not self.is_dry_run:
             await self._check_content(told, found, version)
             upload = upload_again(self.coordinator, found, version, notes)
-            left, guard = self.request.has_client_left, access.guard_of(name, key)
+            client_left, guard = self.request.has_client_left, access.guard_of(name, key)
             written = await self.coordinator.put(
-                name, key, upload, options=STRICT, condition=guard, left=left
+                name, key, upload, options=STRICT, condition=guard, client_left=client_left
             )
             told.id = written.version_id
 

@@ -160,7 +160,7 @@ class ObjectBody(CheckedBody):
     """A checked body whose ETag and checksums are computed while it passes."""
 
     def __init__(
-        self, source: ByteSource, sent: SentDigests, algorithm: str | None, aside: Run
+        self, source: ByteSource, sent: SentDigests, algorithm: str | None, in_thread: Run
     ) -> None:
         """`algorithm` is that of a checksum to compute in any case."""
         self._sent = sent
@@ -168,7 +168,7 @@ class ObjectBody(CheckedBody):
         checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
         for name in self._stored:
             checksums[name] = new_checksum(name)
-        super().__init__(source, sent.claims, checksums, aside)
+        super().__init__(source, sent.claims, checksums, in_thread)
 
     def claims(self) -> Iterator[Claim]:
         yield from self._claims

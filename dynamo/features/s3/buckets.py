@@ -99,7 +99,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
             call.bucket,
             properties.with_documents(0, documents),
             attempt=read_attempt(call.request),
-            left=call.request.has_client_left,
+            client_left=call.request.has_client_left,
         )
     except BucketExists:
         known = await store.coordinator.find_bucket(call.bucket)
@@ -158,7 +158,7 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
             call.bucket,
             refusal,
             attempt=read_attempt(call.request),
-            left=call.request.has_client_left,
+            client_left=call.request.has_client_left,
         )
     return Answer(204, [])
 

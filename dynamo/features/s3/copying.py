@@ -222,7 +222,7 @@ async def _copied_upload(
             describe=lambda: {"etag": etag},
         )
     pieces = store.coordinator.stream(found, version, 0, version.size, customer_key)
-    body = ObjectBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.aside)
+    body = ObjectBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.in_thread)
     return Upload(
         body=body,
         content_type=kind,

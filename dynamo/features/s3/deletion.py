@@ -94,7 +94,7 @@ async def _delete(
             options=WRITES,
             condition=with_guard(None if expected is None else expected.judge, guard),
             attempt=read_attempt(call.request),
-            left=call.request.has_client_left,
+            client_left=call.request.has_client_left,
         )
     except Replaced:  # An earlier try deleted the object, and it was stored anew since.
         return Deleted()
@@ -126,7 +126,7 @@ async def _delete_version(
             "A condition cannot name the version null, as writes replace it. Leave out the id.",
         )
     attempt = read_attempt(call.request)
-    left = require_recent_read(store.coordinator.buckets.clock, call.request.has_client_left)
+    client_left = require_recent_read(store.coordinator.buckets.clock, call.request.has_client_left)
     try:
         found = await _find_version(store, call.bucket, key, version_id)
     except QuorumNotMet as error:
@@ -145,11 +145,21 @@ async def _delete_version(
             # Nobody can lock this version. A write may replace it, and a late try of this request
             # must not delete that one.
             await store.coordinator.delete(
-                call.bucket, key, options=WRITES, version_id=version_id, attempt=attempt, left=left
+                call.bucket,
+                key,
+                options=WRITES,
+                version_id=version_id,
+                attempt=attempt,
+                client_left=client_left,
             )
         else:
             await remove_version(
-                store.coordinator, found, live[0], options=WRITES, attempt=attempt, left=left
+                store.coordinator,
+                found,
+                live[0],
+                options=WRITES,
+                attempt=attempt,
+                client_left=client_left,
             )
     if is_delete_marker(live[0]):
         return Deleted(version_id, version_id)
@@ -166,7 +176,7 @@ async def _find_version(store: S3Store, bucket: str, key: str, version_id: str) 
     """
     get = partial(store.coordinator.get, bucket, key, version_id=version_id)
     found = await get(options=READS)
-    owners = store.coordinator.terms(found.bucket, READS, "read").n
+    owners = store.coordinator.quorum_for(found.bucket, READS, "read").n
     if found.record.has_history() or version_id == NULL or len(found.replicas) >= owners:
         return found
     return await get(options=replace(READS, r=owners))
@@ -200,7 +210,7 @@ async def _delete_unread(
             options=WRITES,
             version_id=version_id,
             attempt=read_attempt(call.request),
-            left=call.request.has_client_left,
+            client_left=call.request.has_client_left,
         )
     return Deleted(version_id)
 

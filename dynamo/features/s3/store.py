@@ -48,7 +48,7 @@ class S3Store:
     """Returns the present time in seconds since the epoch."""
 
     region: str = "us-east-1"
-    aside: Run = run_here
+    in_thread: Run = run_here
     """Runs computations over large bodies in another thread."""
 
     deliveries: DeliveryService | None = None

@@ -58,7 +58,7 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     content, sent = _content(call, needs_length=True), _sent_digests(call)
     if not (algorithm or sent.checksums or sent.announced):
         algorithm = DEFAULT
-    body = ObjectBody(content, sent, algorithm, store.aside)
+    body = ObjectBody(content, sent, algorithm, store.in_thread)
     return Upload(
         body=body,
         content_type=call.header("content-type") or DEFAULT_TYPE,
@@ -84,7 +84,7 @@ def store_object(
         options=WRITES,
         condition=read_condition(call),
         attempt=read_attempt(call.request),
-        left=call.request.has_client_left,
+        client_left=call.request.has_client_left,
     )
 
 
@@ -115,7 +115,7 @@ async def read_document(
         raise S3Error(
             400, "InvalidRequest", "Send the Content-MD5 or an x-amz-checksum header of the body."
         )
-    return await read_all(ObjectBody(_content(call), sent, None, store.aside), limit)
+    return await read_all(ObjectBody(_content(call), sent, None, store.in_thread), limit)
 
 
 def refuse_unsupported(

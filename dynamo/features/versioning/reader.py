@@ -118,7 +118,7 @@ class FileVersions:
     async def newest(
         self,
         bucket: Bucket,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         key: str,
         *,
         full: bool = False,
@@ -127,33 +127,33 @@ class FileVersions:
 
         If `full` is true, the version most likely has its content. The result also names the nodes
         that answered. Raises `QuorumNotMet`, also if too few owners can read a version that may be
-        the newest. Older versions need not be readable. If the `terms` are exact, a majority has
+        the newest. Older versions need not be readable. If the `quorum` are exact, a majority has
         all records on which the result rests.
         """
         latest = latest_null(bucket.properties)
 
         async def look(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
-            merge.copies = [] if terms.is_exact else None
+            merge.copies = [] if quorum.is_exact else None
             newest = await VersionScan(merge, VersionOrder(latest_null=latest)).next()
             if newest is not None and not newest.version.is_readable:
                 merge.require_readable(record_key(key, newest.id).encode())
             for raw, record, copies in merge.copies or ():
-                if is_changing or not _are_equal(record, copies, terms):
+                if is_changing or not _are_equal(record, copies, quorum):
                     place = (bucket.bucket_id, raw)
-                    await self.write_back.confirm(place, record, copies, terms, since)
+                    await self.write_back.confirm(place, record, copies, quorum, since)
             return newest, merge.nodes
 
         replication = self.write_back.replication
-        is_changing, since = replication.view.second_ring is not None, replication.grace.enter()
+        is_changing, since = replication.view.second_ring is not None, replication.in_flight.enter()
         try:
-            return await self.scan(bucket.bucket_id, terms, key, NEWEST, look, full=full)
+            return await self.scan(bucket.bucket_id, quorum, key, NEWEST, look, full=full)
         finally:
-            replication.grace.leave(since)
+            replication.in_flight.leave(since)
 
     async def place(
         self,
         bucket_id: bytes,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         key: str,
         versioning: Versioning,
         attempt: Attempt | None,
@@ -166,10 +166,10 @@ class FileVersions:
         A version that nobody can read does not keep clients from storing a new one.
         """
         if attempt is None or versioning != "Enabled":
-            newest = await self.scan(bucket_id, terms, key, NEWEST, _first_version)
+            newest = await self.scan(bucket_id, quorum, key, NEWEST, _first_version)
             tries = list[Try]()
         else:
-            newest, tries = await self.tries(bucket_id, terms, key, attempt.write)
+            newest, tries = await self.tries(bucket_id, quorum, key, attempt.write)
         after = 0 if newest is None else max(newest.stamp, newest.version.stamp)
         if versioning != "Enabled":
             return VersionPlace(NULL, after, False, newest)
@@ -179,7 +179,7 @@ class FileVersions:
         return VersionPlace(make_id(stamp, self.rng.getrandbits(32)), after, True, newest)
 
     async def tries(
-        self, bucket_id: bytes, terms: QuorumOptions, key: str, write: bytes
+        self, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
     ) -> tuple[FileVersion | None, list[Try]]:
         """Return the newest version of a file, and what the tries of a write have made.
 
@@ -199,10 +199,10 @@ class FileVersions:
             # The version `null` is read first, and is the oldest.
             return newest, sorted(scan.tries, key=lambda made: made[0] == NULL)
 
-        return await self.scan(bucket_id, terms, key, FETCH, find)
+        return await self.scan(bucket_id, quorum, key, FETCH, find)
 
     async def changed_by(
-        self, bucket_id: bytes, terms: QuorumOptions, key: str, write: bytes
+        self, bucket_id: bytes, quorum: QuorumOptions, key: str, write: bytes
     ) -> str:
         """Return the id of the version whose notes a write has changed, "" if there is none.
 
@@ -218,12 +218,12 @@ class FileVersions:
                     return version_id_of(found[0].decode())
             return ""
 
-        return await self.scan(bucket_id, terms, key, FETCH, find)
+        return await self.scan(bucket_id, quorum, key, FETCH, find)
 
     async def page(
         self,
         bucket: Bucket,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         *,
         prefix: str,
         delimiter: str,
@@ -239,9 +239,9 @@ class FileVersions:
         key, version_id = start_after
         resumed = _Resumed(key.encode() + AFTER_COMPANIONS if key else b"")
         if version_id and key.startswith(prefix):
-            resumed = await self._resume(bucket_id, terms, key, version_id, latest)
+            resumed = await self._resume(bucket_id, quorum, key, version_id, latest)
         fetched = FETCH_GROUPED if delimiter else FETCH
-        first = Scan(bucket_id, resumed.after, prefix.encode(), fetched, terms.strict)
+        first = Scan(bucket_id, resumed.after, prefix.encode(), fetched, quorum.strict)
 
         async def collect(merge: MergedScan) -> VersionPage:
             order = VersionOrder(
@@ -249,10 +249,10 @@ class FileVersions:
             )
             return await _collect(VersionScan(merge, order), prefix, delimiter, key, limit)
 
-        return await self.lister.scan(terms, first, collect)
+        return await self.lister.scan(quorum, first, collect)
 
     async def _resume(
-        self, bucket_id: bytes, terms: QuorumOptions, key: str, version_id: str, latest: int
+        self, bucket_id: bytes, quorum: QuorumOptions, key: str, version_id: str, latest: int
     ) -> _Resumed:
         """Return where a listing goes on after a version. `latest` is the `latest_null`."""
 
@@ -265,7 +265,7 @@ class FileVersions:
                 null = null or order.null
             return null, next(iter(ready or order.finish()), None)
 
-        null, newest = await self.scan(bucket_id, terms, key, NEWEST, look)
+        null, newest = await self.scan(bucket_id, quorum, key, NEWEST, look)
         if version_id == NULL:
             if null is None:
                 # It was deleted since the last page. Begin again with the file's newest version,
@@ -283,7 +283,7 @@ class FileVersions:
     async def scan(
         self,
         bucket_id: bytes,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         key: str,
         fetched: int,
         use: Callable[[MergedScan], Awaitable[T]],
@@ -291,13 +291,13 @@ class FileVersions:
         full: bool = False,
     ) -> T:
         """Return the result of `use`, which reads the records of one file."""
-        first = Scan(bucket_id, b"", key.encode(), fetched, terms.strict, file=True, full=full)
-        return await self.lister.scan(terms, first, use)
+        first = Scan(bucket_id, b"", key.encode(), fetched, quorum.strict, file=True, full=full)
+        return await self.lister.scan(quorum, first, use)
 
 
-def _are_equal(record: Record, copies: dict[str, Record], terms: QuorumOptions) -> bool:
+def _are_equal(record: Record, copies: dict[str, Record], quorum: QuorumOptions) -> bool:
     """Return True if all nodes that a read asks have this record."""
-    return len(copies) == terms.r and all(map(record.has_same_versions, copies.values()))
+    return len(copies) == quorum.r and all(map(record.has_same_versions, copies.values()))
 
 
 async def _first_version(merge: MergedScan) -> FileVersion | None:

@@ -22,8 +22,8 @@ from dynamo.kernel.coordinator.requests import (
     RequestOptions,
     Upload,
     WriteOrder,
+    never_leaves,
     require_recent_read,
-    stays,
 )
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.record import Record, Version
@@ -38,7 +38,7 @@ async def change_notes(
     options: RequestOptions,
     version_id: str = "",
     attempt: Attempt | None = None,
-    left: Callable[[], bool] = stays,
+    client_left: Callable[[], bool] = never_leaves,
 ) -> str:
     """Change the notes of a file's newest version, or of that with the id `version_id`.
 
@@ -48,8 +48,8 @@ async def change_notes(
     Raises `NoSuchFile` if there is no such version, and `ConcurrentVersions` if there are several
     at the same place. Raises `Replaced` if the client repeats a change, and a newer one was made.
     """
-    clock, grace = coordinator.writer.clock, coordinator.repairer.grace
-    since, write = grace.enter(), coordinator.bodies.write_id(attempt)
+    clock, in_flight = coordinator.writer.clock, coordinator.repairer.in_flight
+    since, write = in_flight.enter(), coordinator.bodies.write_id(attempt)
     try:
         began = clock.seconds()
         found, draft = await _read_change(
@@ -69,15 +69,15 @@ async def change_notes(
                 draft,
                 options=options,
                 attempt=attempt,
-                left=require_recent_read(clock, left, began),
+                client_left=require_recent_read(clock, client_left, began),
             )
         except BaseException:
             coordinator.bodies.discard(kept)
             raise
-        terms = coordinator.terms(found.bucket, options, "write")
-        coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), terms)
+        quorum = coordinator.quorum_for(found.bucket, options, "write")
+        coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), quorum)
     finally:
-        grace.leave(since)
+        in_flight.leave(since)
     return found.version_id
 
 
@@ -112,8 +112,8 @@ async def _keep_chunks(
     """Make the replicas keep the chunks that `draft` names until it is stored."""
     if not draft.chunks:
         return ReceivedBody(draft)
-    terms = coordinator.terms(found.bucket, options, "write")
-    targets = coordinator.contents.targets(found.bucket, _record_of(found), terms)
+    quorum = coordinator.quorum_for(found.bucket, options, "write")
+    targets = coordinator.contents.targets(found.bucket, _record_of(found), quorum)
     stored = StoredBody.of(draft, found.replicas)
     return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
 
@@ -134,7 +134,7 @@ async def remove_version(
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,
-    left: Callable[[], bool] = stays,
+    client_left: Callable[[], bool] = never_leaves,
 ) -> None:
     """Delete a version for good. `found` names its bucket, its file and its id.
 
@@ -148,7 +148,9 @@ async def remove_version(
         draft = version.removal(write, writer.hybrid.tick(writer.wall_ms()))
     seen = Record({version.actor: version.counter})
     place = replace(found, record=seen)
-    await replace_version(coordinator, place, draft, options=options, attempt=attempt, left=left)
+    await replace_version(
+        coordinator, place, draft, options=options, attempt=attempt, client_left=client_left
+    )
 
 
 async def replace_version(
@@ -158,21 +160,21 @@ async def replace_version(
     *,
     options: RequestOptions,
     attempt: Attempt | None = None,
-    left: Callable[[], bool] = stays,
+    client_left: Callable[[], bool] = never_leaves,
 ) -> None:
     """Write another state of the record that `found` has shown, or delete what it has shown.
 
     The replicas have the content of `draft` already.
     """
-    terms = coordinator.terms(found.bucket, options, "write")
+    quorum = coordinator.quorum_for(found.bucket, options, "write")
     order = WriteOrder(
         bucket_id=found.bucket.bucket_id,
         key=_record_of(found),
         draft=draft,
         context=found.record.context,
-        terms=terms,
+        quorum=quorum,
         attempt=attempt,
-        left=left,
+        client_left=client_left,
     )
     await coordinator.writer.write(order)
 

@@ -28,7 +28,7 @@ class VersionWriter:
     async def store(self, bucket: Bucket, key: str, order: WriteOrder) -> WriteResult:
         """Store a new version of the file `key`. Its record is found here, and not in `order`."""
         versioning, attempt = versioning_of(bucket.properties), order.attempt
-        place = await self.versions.place(bucket.bucket_id, order.terms, key, versioning, attempt)
+        place = await self.versions.place(bucket.bucket_id, order.quorum, key, versioning, attempt)
         if order.draft is not None:
             order = replace(order, draft=with_history(order.draft, place.newest))
         order = replace(order, key=record_key(key, place.version_id).encode(), after=place.after)

@@ -36,8 +36,8 @@ class ClientRetries:
 
     async def look(self, order: WriteOrder, preference: PreferenceList) -> ReplicaAnswers:
         """Return what most replicas hold of the key, or as many as answer in time."""
-        terms, most = order.terms, majority(len(preference.owners))
-        asked = attrs.evolve(terms, r=most, timeout=min(terms.timeout, LOOK_S))
+        quorum, most = order.quorum, majority(len(preference.owners))
+        asked = attrs.evolve(quorum, r=most, timeout=min(quorum.timeout, LOOK_S))
         return await self.reader.read_versions(order.bucket_id, order.key, asked)
 
     async def earlier_answer(
@@ -55,7 +55,7 @@ class ClientRetries:
         _require_newest(order, record)
         version = record.version_of(order.write)
         place = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, place, order.terms, preference, since)
+        spread = ReplicaFanOut(self.replication, place, order.quorum, preference, since)
         spread.start(record)
         await spread.answered
         node = node_of(version.actor) if version else self.replication.view.name
@@ -63,14 +63,14 @@ class ClientRetries:
 
     async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
         """Return the record of a node in `names` that knows the write, with its content."""
-        view, terms = self.replication.view, order.terms
+        view, quorum = self.replication.view, order.quorum
         op = peer_messages.Read(order.bucket_id, order.key, True)
         inquiry = Inquiry(lambda name: view.replica(name).call(op), names, 1, self.lateness)
-        await inquiry.start(terms.timeout)
+        await inquiry.start(quorum.timeout)
         for reply in inquiry.answers.values():
             assert isinstance(reply, peer_messages.ReadReply)
             return reply.record
-        raise QuorumNotMet("write", 0, terms.w, str(inquiry.error or f"no answer from {names[0]}"))
+        raise QuorumNotMet("write", 0, quorum.w, str(inquiry.error or f"no answer from {names[0]}"))
 
 
 def _require_newest(order: WriteOrder, record: Record) -> None:

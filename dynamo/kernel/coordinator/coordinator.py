@@ -58,8 +58,8 @@ from dynamo.kernel.coordinator.requests import (
     VersionPage,
     WriteOrder,
     WriteResult,
+    never_leaves,
     resolve_options,
-    stays,
     to_the_end,
 )
 from dynamo.kernel.coordinator.write_waves import WriteWaves
@@ -83,9 +83,9 @@ WRITING = ("write", "delete")
 class Coordinator:
     """The operations that a client can ask for, on any node.
 
-    Operations that change something take a function `left`, which returns True once the client has
-    closed its connection. They then raise `BadRequest("client_left")` and change nothing. Every
-    operation may raise `NotReady` if this node has not joined its cluster yet.
+    Operations that change something take a function `client_left`, which returns True once the
+    client has closed its connection. They then raise `BadRequest("client_left")` and change
+    nothing. Every operation may raise `NotReady` if this node has not joined its cluster yet.
     """
 
     name: str
@@ -133,7 +133,7 @@ class Coordinator:
         properties: BucketProperties,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
         """Create a bucket, and return when every member that is up has stored it.
 
@@ -141,7 +141,9 @@ class Coordinator:
         `QuorumNotMet`.
         """
         self._require_joined()
-        made = await self.buckets.make(name, properties, change=False, attempt=attempt, left=left)
+        made = await self.buckets.make(
+            name, properties, change=False, attempt=attempt, client_left=client_left
+        )
         return made.coordinator, made.bucket
 
     async def put_bucket(
@@ -151,7 +153,7 @@ class Coordinator:
         *,
         edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket, bool]:
         """Create a bucket, or change the properties of an existing one, by `edit` if it is given.
 
@@ -159,7 +161,7 @@ class Coordinator:
         """
         self._require_joined()
         made = await self.buckets.make(
-            name, properties, change=True, edit=edit, attempt=attempt, left=left
+            name, properties, change=True, edit=edit, attempt=attempt, client_left=client_left
         )
         return made.coordinator, made.bucket, made.new
 
@@ -169,18 +171,20 @@ class Coordinator:
         edit: Callable[[BucketProperties], Mapping[str, str]],
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> Bucket:
         """Change documents of a bucket, as in `BucketCoordinator.change_documents`."""
         self._require_joined()
-        return await self.buckets.change_documents(name, edit, attempt=attempt, left=left)
+        return await self.buckets.change_documents(
+            name, edit, attempt=attempt, client_left=client_left
+        )
 
     async def delete_bucket(
         self,
         name: str,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
         """Delete a bucket with all its files.
 
@@ -195,8 +199,10 @@ class Coordinator:
             locks = False  # An earlier try may have deleted the bucket, and gets the same answer.
         if locks:
             refusal = BucketLocked(name)
-            return await self.delete_empty_bucket(name, refusal, attempt=attempt, left=left)
-        made = await self.buckets.delete(name, attempt=attempt, left=left)
+            return await self.delete_empty_bucket(
+                name, refusal, attempt=attempt, client_left=client_left
+            )
+        made = await self.buckets.delete(name, attempt=attempt, client_left=client_left)
         return made.coordinator, made.bucket
 
     async def delete_empty_bucket(
@@ -205,7 +211,7 @@ class Coordinator:
         refusal: Exception,
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
         """Delete a bucket, as in `BucketClosing.delete_if_empty`. If it has files, raise `refusal`.
 
@@ -225,7 +231,9 @@ class Coordinator:
             if page.versions:
                 raise refusal
 
-        made = await self.closing.delete_if_empty(name, require_empty, attempt=attempt, left=left)
+        made = await self.closing.delete_if_empty(
+            name, require_empty, attempt=attempt, client_left=client_left
+        )
         return made.coordinator, made.bucket
 
     async def find_bucket(self, name: str) -> Bucket:
@@ -259,7 +267,7 @@ class Coordinator:
         expect: Literal["any", "absent", "present"] = "any",
         condition: Condition | None = None,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> WriteResult:
         """Store a body as a new version of a file.
 
@@ -273,7 +281,7 @@ class Coordinator:
         `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull` and
         `BadRequest("digest_mismatch")`.
         """
-        found, terms = await self._resolve_request(bucket, options, "write")
+        found, quorum = await self._resolve_request(bucket, options, "write")
         length, has_limit = upload.body.length, found.properties.max_bytes is not None
         if has_limit:
             await self._require_room(found, key, upload, length or 1, attempt)
@@ -281,12 +289,12 @@ class Coordinator:
             await self._expect(found, key, options, expect, attempt)
         asked = None
         if condition is not None and self._is_heeded(condition, found):
-            asked = self._conditional_order(found, key, options, condition, attempt, left)
+            asked = self._conditional_order(found, key, options, condition, attempt, client_left)
             await self.conditional.check(asked, is_large=length is None or length > INLINE_MAX)
         write = self.bodies.write_id(attempt) if asked is None else asked.write
         raw, ring = key.encode(), self.view.layout
-        received = await self.contents.receive(upload, found, raw, terms, write)
-        turn = self.waves.enter(terms.n)
+        received = await self.contents.receive(upload, found, raw, quorum, write)
+        turn = self.waves.enter(quorum.n)
         try:
             if turn is not None:
                 await turn
@@ -295,8 +303,10 @@ class Coordinator:
             # The ring or the bucket may have changed while the body arrived.
             before, found = found, self._latest_of(found)
             if found is not before or self.view.layout is not ring:
-                terms = self.terms(found, options, "write")
-            order = WriteOrder(found.bucket_id, raw, received.draft, context, terms, attempt, left)
+                quorum = self.quorum_for(found, options, "write")
+            order = WriteOrder(
+                found.bucket_id, raw, received.draft, context, quorum, attempt, client_left
+            )
             written = await self._write(found, key, order, asked)
         except BaseException:
             self.bodies.discard(received)
@@ -306,7 +316,7 @@ class Coordinator:
         if written.is_repeated:
             self.bodies.discard(received)  # The earlier try has stored its own chunks.
         elif received.keepers:
-            self.contents.release_fallbacks(received, found, raw, terms)
+            self.contents.release_fallbacks(received, found, raw, quorum)
         await self.closing.require_open(found)
         return written
 
@@ -325,7 +335,7 @@ class Coordinator:
         """Return False for a guard in a bucket that takes no conditions."""
         if not isinstance(condition, Guard):
             return True
-        return self.conditional.is_offered(self.terms(bucket, STRICT, "write"))
+        return self.conditional.is_offered(self.quorum_for(bucket, STRICT, "write"))
 
     def _conditional_order(
         self,
@@ -334,16 +344,20 @@ class Coordinator:
         options: RequestOptions,
         condition: Condition,
         attempt: Attempt | None,
-        left: Callable[[], bool],
+        client_left: Callable[[], bool],
     ) -> ConditionalOrder:
         def settings() -> tuple[Bucket, QuorumOptions]:
             latest = self._latest_of(bucket)
-            return latest, self.terms(latest, options, "write")
+            return latest, self.quorum_for(latest, options, "write")
 
         # With an id of this length, records remember the request after its version is replaced.
         attempt = attempt or Attempt(self.bodies.rng.randbytes(RETRY_KEY_BYTES), first=True)
         return ConditionalOrder(
-            settings=settings, key=key, condition=condition, attempt=attempt, left=left
+            settings=settings,
+            key=key,
+            condition=condition,
+            attempt=attempt,
+            client_left=client_left,
         )
 
     async def close_proposal(self, proposal: Proposal) -> int:
@@ -354,7 +368,7 @@ class Coordinator:
             raise NotReady("This node does not know the bucket of a proposal yet.")
         if bucket is None or bucket.properties.conflicts != "latest":
             return proposal.ballot
-        return await self.conditional.close(proposal, self.terms(bucket, STRICT, "write"))
+        return await self.conditional.close(proposal, self.quorum_for(bucket, STRICT, "write"))
 
     def _latest_of(self, bucket: Bucket) -> Bucket:
         """Return what this node knows of the same generation of a bucket now."""
@@ -398,7 +412,7 @@ class Coordinator:
         condition: Condition | None = None,
         version_id: str = "",
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> WriteResult:
         """Delete the versions that `context` has seen.
 
@@ -407,16 +421,16 @@ class Coordinator:
         In a bucket that keeps all versions, add a delete marker instead. With a `version_id`,
         delete that version for good.
         """
-        found, terms = await self._resolve_request(bucket, options, "delete")
+        found, quorum = await self._resolve_request(bucket, options, "delete")
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
         # Only a guard comes with a context, and a context spares newer versions by itself.
         if condition is not None and context is None and self._is_heeded(condition, found):
-            asked = self._conditional_order(found, key, options, condition, attempt, left)
+            asked = self._conditional_order(found, key, options, condition, attempt, client_left)
             await self.conditional.check(asked, is_large=False)
             return await to_the_end(self.conditional.write(asked, None))
         raw = record_key(key, version_id or NULL).encode()
-        order = WriteOrder(found.bucket_id, raw, None, context, terms, attempt, left)
+        order = WriteOrder(found.bucket_id, raw, None, context, quorum, attempt, client_left)
         if version_id or not _keeps_versions(found, key):
             return await self.writer.write(order)
         write = self.bodies.write_id(attempt)
@@ -432,18 +446,18 @@ class Coordinator:
         In a bucket that keeps all versions, the result has the newest one, or that with the id
         `version_id`. Raises `NoSuchBucket` and `QuorumNotMet`.
         """
-        found, terms = await self._resolve_request(bucket, options, "read")
+        found, quorum = await self._resolve_request(bucket, options, "read")
         if not version_id and _keeps_versions(found, key):
-            return await self._get_newest(found, key, terms, options)
+            return await self._get_newest(found, key, quorum, options)
         place = (found.bucket_id, (record_key(key, version_id) if version_id else key).encode())
-        grace = self.repairer.grace
-        since = grace.enter()
+        in_flight = self.repairer.in_flight
+        since = in_flight.enter()
         try:
-            answers = await self.reader.read(*place, terms, True)
+            answers = await self.reader.read(*place, quorum, True)
             if not answers.are_equal or self.view.second_ring is not None:
-                await self._bring_up_to_date(place, answers, terms, since)
+                await self._bring_up_to_date(place, answers, quorum, since)
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
         return ReadResult(
             bucket=found,
             key=key,
@@ -455,21 +469,21 @@ class Coordinator:
         )
 
     async def _bring_up_to_date(
-        self, place: tuple[bytes, bytes], answers: ReplicaAnswers, terms: QuorumOptions, since: int
+        self, place: tuple[bytes, bytes], answers: ReplicaAnswers, quorum: QuorumOptions, since: int
     ) -> None:
         """Send what a read has found to owners that lack it. Wait only for a needed majority."""
         record, copies, sent = answers.record, answers.records, tuple[str, ...]()
-        if terms.is_exact:
-            sent = await self.write_back.confirm(place, record, copies, terms, since)
+        if quorum.is_exact:
+            sent = await self.write_back.confirm(place, record, copies, quorum, since)
         if not all(name in sent or c.has_same_versions(record) for name, c in copies.items()):
-            self.repairer.repair(*place, answers, terms, since)
+            self.repairer.repair(*place, answers, quorum, since)
 
     async def _get_newest(
-        self, bucket: Bucket, key: str, terms: QuorumOptions, options: RequestOptions
+        self, bucket: Bucket, key: str, quorum: QuorumOptions, options: RequestOptions
     ) -> ReadResult:
         """Read the current version of a file in a bucket that keeps all versions."""
         while True:
-            newest, nodes = await self.versions.newest(bucket, terms, key, full=True)
+            newest, nodes = await self.versions.newest(bucket, quorum, key, full=True)
             if newest is not None and not (version := _as_shown(newest.version)).stripped:
                 return ReadResult(
                     bucket=bucket,
@@ -516,22 +530,22 @@ class Coordinator:
         If there is a `delimiter`, keys that have it after the prefix are grouped into common
         prefixes. `limit` counts files and common prefixes together.
         """
-        found, terms = await self._resolve_request(bucket, options, "listing")
+        found, quorum = await self._resolve_request(bucket, options, "listing")
         # If the ring has changed, previous owners delete their copies only after every request that
         # began before has ended. `enter` and `leave` mark this listing as such a request.
-        grace = self.repairer.grace
-        since = grace.enter()
+        in_flight = self.repairer.in_flight
+        since = in_flight.enter()
         try:
             return await self.lister.page(
                 found,
-                terms,
+                quorum,
                 prefix=prefix,
                 delimiter=delimiter,
                 start_after=start_after,
                 limit=limit,
             )
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
 
     async def list_versions(
         self,
@@ -547,20 +561,20 @@ class Coordinator:
 
         `start_after` is described at `FileVersions.page`, and the other arguments at `list`.
         """
-        found, terms = await self._resolve_request(bucket, options, "listing")
-        grace = self.repairer.grace
-        since = grace.enter()
+        found, quorum = await self._resolve_request(bucket, options, "listing")
+        in_flight = self.repairer.in_flight
+        since = in_flight.enter()
         try:
             return await self.versions.page(
                 found,
-                terms,
+                quorum,
                 prefix=prefix,
                 delimiter=delimiter,
                 start_after=start_after,
                 limit=limit,
             )
         finally:
-            grace.leave(since)
+            in_flight.leave(since)
 
     async def inspect(
         self, bucket: str, key: str
@@ -569,23 +583,23 @@ class Coordinator:
 
         Return the key's partition, its preference list, and the reply or the error of each node.
         """
-        found, terms = await self._resolve_request(bucket, RequestOptions(), "look-up")
+        found, quorum = await self._resolve_request(bucket, RequestOptions(), "look-up")
         raw = key.encode()
         if _keeps_versions(found, key):
             try:
-                newest, _ = await self.versions.newest(found, terms, key)
+                newest, _ = await self.versions.newest(found, quorum, key)
             except QuorumNotMet:
                 # Operators look for copies above all when nodes are away.
-                alone = self.terms(found, RequestOptions(r=1), "look-up")
+                alone = self.quorum_for(found, RequestOptions(r=1), "look-up")
                 newest, _ = await self.versions.newest(found, alone, key)
             raw = record_key(key, NULL if newest is None else newest.id).encode()
         ring = self.view.ring
-        preference = self.preferences.preference_list(found.bucket_id, raw, terms.n, terms.strict)
+        preference = self.preferences.preference_list(found.bucket_id, raw, quorum.n, quorum.strict)
         asked = [*preference.owners, *(t.name for t in preference.targets if t.fallback_for)]
         replies: dict[str, peer_messages.InspectReply | Exception] = {}
         for name in asked:
             call = self.view.replica(name).call(peer_messages.Inspect(found.bucket_id, raw))
-            call.addTimeout(min(terms.timeout, 2.0), self.reader.clock)
+            call.addTimeout(min(quorum.timeout, 2.0), self.reader.clock)
             try:
                 reply = await call
                 assert isinstance(reply, peer_messages.InspectReply)
@@ -605,9 +619,9 @@ class Coordinator:
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
         found = await self.buckets.find(bucket)
-        return found, self.terms(found, options, operation)
+        return found, self.quorum_for(found, options, operation)
 
-    def terms(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
+    def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
         """Return the replication options of a request.
 
         A write has to reach both rings while the ring changes, so the larger ring limits `n`.
@@ -629,14 +643,14 @@ class Coordinator:
 
         Raises `FileExists` or `NoSuchFile` if not.
         """
-        terms = self.terms(bucket, options, "read")
+        quorum = self.quorum_for(bucket, options, "read")
         if _keeps_versions(bucket, key):
-            newest, _ = await self.versions.newest(bucket, terms, key)
+            newest, _ = await self.versions.newest(bucket, quorum, key)
             record = EMPTY
             if newest is not None and not newest.is_delete_marker:
                 record = Record({}, (newest.version,))
         else:
-            answers = await self.reader.read(bucket.bucket_id, key.encode(), terms, False)
+            answers = await self.reader.read(bucket.bucket_id, key.encode(), quorum, False)
             record = answers.record
         if attempt is not None and record.has_write(attempt.write):
             # An earlier try of this request was stored, so the file may be present or absent

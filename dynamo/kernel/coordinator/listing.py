@@ -75,7 +75,7 @@ class Lister:
     async def page(
         self,
         bucket: Bucket,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         *,
         prefix: str,
         delimiter: str,
@@ -88,7 +88,7 @@ class Lister:
         if versioned and start_after:
             after += AFTER_COMPANIONS
         fetched = FETCH_GROUPED if delimiter else FETCH
-        first = peer_messages.Scan(bucket.bucket_id, after, prefix.encode(), fetched, terms.strict)
+        first = peer_messages.Scan(bucket.bucket_id, after, prefix.encode(), fetched, quorum.strict)
 
         async def collect(merge: MergedScan) -> Page:
             if not versioned:
@@ -97,11 +97,11 @@ class Lister:
             files = CurrentFiles(VersionScan(merge, order))
             return await _collect(files, prefix, delimiter, start_after, limit)
 
-        return await self.scan(terms, first, collect)
+        return await self.scan(quorum, first, collect)
 
     async def scan(
         self,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         first: peer_messages.Scan,
         use: Callable[[MergedScan], Awaitable[T]],
     ) -> T:
@@ -111,30 +111,30 @@ class Lister:
         few owners can read a key, its record is `UNREADABLE`. Raises `QuorumNotMet`.
         """
         first = msgspec.structs.replace(first, marks_corrupt=True)
-        briefly = attrs.evolve(terms, timeout=min(terms.timeout, PATIENCE_S))
+        briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, PATIENCE_S))
 
         def read(key: bytes) -> Coroutine[Any, Any, Record]:
             return self.read(first.bucket_id, key, briefly)
 
         avoided: set[str] = set()
         aside: set[str] = set()
-        until = self.clock.seconds() + min(terms.timeout, RETRY_FOR_S)
+        until = self.clock.seconds() + min(quorum.timeout, RETRY_FOR_S)
         while True:
-            nodes = self._cover(terms, frozenset(avoided), first)
+            nodes = self._cover(quorum, frozenset(avoided), first)
             if nodes is None:
                 if not avoided or self.clock.seconds() >= until:
                     names = ", ".join(sorted(avoided))
                     why = f"cannot take part: {names}" if names else "too few nodes are up"
-                    raise QuorumNotMet("listing", 0, terms.r, why)
+                    raise QuorumNotMet("listing", 0, quorum.r, why)
                 # A node that has just started may keep hints for others. Until it has said so, they
                 # cannot take part, which usually lasts only a moment.
                 await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
                 avoided.clear()
                 continue
             beside = tuple(sorted(aside - avoided - set(nodes)))
-            scans = self._scans(terms, nodes, beside, first)
+            scans = self._scans(quorum, nodes, beside, first)
             try:
-                return await use(MergedScan(scans, terms.keeps_latest, read))
+                return await use(MergedScan(scans, quorum.keeps_latest, read))
             except _NodeUnusable as failed:
                 avoided.add(failed.node)
             except _Awaits as waits:
@@ -145,7 +145,7 @@ class Lister:
                 aside |= waits.names
 
     def _cover(
-        self, terms: QuorumOptions, avoided: frozenset[str], first: peer_messages.Scan
+        self, quorum: QuorumOptions, avoided: frozenset[str], first: peer_messages.Scan
     ) -> tuple[str, ...] | None:
         """Return the nodes to ask, None if too few can answer.
 
@@ -158,7 +158,7 @@ class Lister:
             rankings = [ring.ranking(ring.partition(first.bucket_id, first.prefix))]
             if not avoided:  # This is the usual case, and so it has to be quick.
                 found = covering_nodes(
-                    rankings, terms.listed, terms.r, view.is_healthy, True, view.name
+                    rankings, quorum.listed, quorum.r, view.is_healthy, True, view.name
                 )
                 if found is not None:
                     return found
@@ -167,18 +167,18 @@ class Lister:
         there = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided
         failed, healthy = healthy & avoided, healthy - avoided
         if rankings:
-            return self._choose(terms, rankings, healthy, there, failed)
-        case = (ring.version, healthy, there, failed, terms.listed, terms.r, terms.strict)
+            return self._choose(quorum, rankings, healthy, there, failed)
+        case = (ring.version, healthy, there, failed, quorum.listed, quorum.r, quorum.strict)
         if case not in self._covers:
             if len(self._covers) > 64:
                 self._covers.clear()
             rankings = [ring.ranking(p) for p in range(ring.partitions)]
-            self._covers[case] = self._choose(terms, rankings, healthy, there, failed)
+            self._covers[case] = self._choose(quorum, rankings, healthy, there, failed)
         return self._covers[case]
 
     def _choose(
         self,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         rankings: Sequence[Sequence[str]],
         healthy: frozenset[str],
         there: frozenset[str],
@@ -189,17 +189,17 @@ class Lister:
         `there` are the nodes that may be up, and `failed` those that are healthy but could not
         answer this listing.
         """
-        tries = ((healthy, True), (there, True), (there | failed, terms.strict))
+        tries = ((healthy, True), (there, True), (there | failed, quorum.strict))
         for names, strict in tries:
             of, me = names.__contains__, self.view.name
-            found = covering_nodes(rankings, terms.listed, terms.r, of, strict, me, failed)
+            found = covering_nodes(rankings, quorum.listed, quorum.r, of, strict, me, failed)
             if found is not None:
                 return found
         return None
 
     def _scans(
         self,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         nodes: tuple[str, ...],
         beside: tuple[str, ...],
         first: peer_messages.Scan,
@@ -214,7 +214,7 @@ class Lister:
                 node,
                 None if node in beside else frozenset((*nodes, *beside)),
                 plain if number else first,
-                min(terms.timeout, PATIENCE_S),
+                min(quorum.timeout, PATIENCE_S),
             )
             for number, node in enumerate((*nodes, *beside))
         ]

@@ -20,7 +20,7 @@ from dynamo.kernel.coordinator.reads import ReplicaAnswers
 from dynamo.kernel.coordinator.requests import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.peers.transfer import deliver_record
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
@@ -39,7 +39,7 @@ class ReadRepair:
     clock: IReactorTime
     counted: Callable[[str, str], None]
     """A function that counts an operation and its outcome in the metrics."""
-    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     _under_way: int = 0
 
     def repair(
@@ -47,18 +47,18 @@ class ReadRepair:
         bucket_id: bytes,
         key: bytes,
         answers: ReplicaAnswers,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         since: int,
     ) -> None:
         """Send the merge of a read to every owner whose record lacked something.
 
-        `since` is the moment at which the read began, from `GracePeriods.enter`.
+        `since` is the moment at which the read began, from `WorkInFlight.enter`.
         """
         record = answers.record
         if any(version.stripped for version in record.versions):
             return  # The read did not need the contents, and fetching them would cost too much.
-        owners = self.preferences.preference_list(bucket_id, key, terms.kept, terms.strict).owners
-        merge = peer_messages.Merge(bucket_id, key, record, terms.keeps_latest)
+        owners = self.preferences.preference_list(bucket_id, key, quorum.kept, quorum.strict).owners
+        merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)
         for name, known in answers.records.items():
             if name not in owners or known.has_same_versions(record):
                 continue
@@ -66,7 +66,7 @@ class ReadRepair:
                 self.counted("repair", "skipped")
                 continue
             self._under_way += 1
-            self.grace.enter(since)
+            self.in_flight.enter(since)
             self.clock.callLater(0, self._send, name, merge, since)  # The client comes first.
 
     def _send(self, name: str, merge: peer_messages.Merge, since: int) -> None:
@@ -75,7 +75,7 @@ class ReadRepair:
         sent.addErrback(
             lambda f: log.failure("A bug in this program stopped a read repair", failure=f)
         )
-        sent.addBoth(lambda _: self.grace.leave(since))
+        sent.addBoth(lambda _: self.in_flight.leave(since))
 
     def _mended(self, _: None) -> None:
         self._under_way -= 1

@@ -81,14 +81,14 @@ class ReadCoordinator:
         self.lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
 
     async def read(
-        self, bucket_id: bytes, key: bytes, terms: QuorumOptions, full: bool
+        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, full: bool
     ) -> ReplicaAnswers:
         """Ask R replicas for a key and merge their records.
 
         If `full` is true, the versions that a client sees come with their bytes. Raises
         `QuorumNotMet`.
         """
-        read = QuorumRead(self, bucket_id, key, terms)
+        read = QuorumRead(self, bucket_id, key, quorum)
         await read.start()
         found = read.result()
         for version in found.record.versions if full else ():
@@ -99,7 +99,7 @@ class ReadCoordinator:
                     (bucket_id, key),
                     found.record,
                     found.records,
-                    terms,
+                    quorum,
                     others=read.without_answer(),
                     wanted=Record.siblings,
                 )
@@ -107,38 +107,38 @@ class ReadCoordinator:
                 return msgspec.structs.replace(found, record=record, are_equal=are_equal)
         return found
 
-    async def read_stripped(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:
+    async def read_stripped(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
         """Ask R replicas for a key and merge their records, without the contents of its versions.
 
         Raises `QuorumNotMet`.
         """
-        read = QuorumRead(self, bucket_id, key, terms, with_bytes=False)
+        read = QuorumRead(self, bucket_id, key, quorum, with_bytes=False)
         await read.start()
         return read.result().record
 
     async def read_versions(
-        self, bucket_id: bytes, key: bytes, terms: QuorumOptions
+        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
     ) -> ReplicaAnswers:
         """Ask R replicas for a key, and return the answers of all nodes that answered in time.
 
         This is for a write that the client repeats. The records have no content. With a strict
         quorum, raise `QuorumNotMet` if too few answers count.
         """
-        read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
+        read = QuorumRead(self, bucket_id, key, quorum, with_bytes=False, replaces=True)
         await read.start()
-        return read.result(needs_quorum=terms.strict)
+        return read.result(needs_quorum=quorum.strict)
 
-    async def read_shown(self, bucket_id: bytes, key: bytes, terms: QuorumOptions) -> Record:
+    async def read_shown(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
         """Return the versions that a read shows, without content, for a delete without a context.
 
         The record of a single node is not enough for that, because the node may have missed the
         last write. If too few nodes answer in time, return `EMPTY`. With a strict quorum, raise
         `QuorumNotMet` instead.
         """
-        terms = attrs.evolve(terms, timeout=min(terms.timeout, LOOK_S))
-        read = QuorumRead(self, bucket_id, key, terms, with_bytes=False, replaces=True)
+        quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, LOOK_S))
+        read = QuorumRead(self, bucket_id, key, quorum, with_bytes=False, replaces=True)
         await read.start()
-        if read.tally.verdict != "won" and not terms.strict:
+        if read.tally.verdict != "won" and not quorum.strict:
             return EMPTY
         return read.result().record
 
@@ -156,27 +156,27 @@ class QuorumRead(Poll[str, PeerReply]):
         reader: ReadCoordinator,
         bucket_id: bytes,
         key: bytes,
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         *,
         with_bytes: bool = True,
         replaces: bool = False,
     ) -> None:
         Poll.__init__(self, reader.clock, reader.lateness)
         self._reader, self._place = reader, (bucket_id, key)
-        self._terms, self._replaces = terms, replaces
-        preference = reader.preferences.preference_list(bucket_id, key, terms.n, terms.strict)
+        self._quorum, self._replaces = quorum, replaces
+        preference = reader.preferences.preference_list(bucket_id, key, quorum.n, quorum.strict)
         self._order = names = self._cheapest_first(preference)
         self._gone: list[str] = []
         """Owners that seem to be down. They are asked last: a late answer is better than none."""
-        fallbacks, self._at_once = NOBODY, terms.r
+        fallbacks, self._at_once = NOBODY, quorum.r
         if not preference.all_healthy:
             is_healthy = reader.view.is_healthy
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
             # Healthy owners first, fallbacks last. Equal nodes stay in their order.
             names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
             self._gone = [owner for owner in preference.owners if owner not in names]
-            if sum(name not in fallbacks and is_healthy(name) for name in names) < terms.r:
-                self._at_once = max(len(names), terms.r)
+            if sum(name not in fallbacks and is_healthy(name) for name in names) < quorum.r:
+                self._at_once = max(len(names), quorum.r)
         self._all = (*names, *self._gone)
         self._have_bytes = not with_bytes
         """True if no further replica has to send the contents."""
@@ -184,7 +184,7 @@ class QuorumRead(Poll[str, PeerReply]):
         """The read of this node's own copy while its disk is at work."""
         self._verdict: Verdict = "pending"
         self.tally = ReadTally(
-            terms.r,
+            quorum.r,
             open=self.open,
             spare=len(self._all),
             unasked=len(names),
@@ -199,15 +199,15 @@ class QuorumRead(Poll[str, PeerReply]):
         that joins a waiting batch costs little. Nodes whose copies do not stay come last, because
         they may lack the file (`QuorumOptions.kept`).
         """
-        view, terms, costs = self._reader.view, self._terms, {}
+        view, quorum, costs = self._reader.view, self._quorum, {}
         for name in preference.names_in_ring:
-            if name in preference.owners[terms.kept :]:
+            if name in preference.owners[quorum.kept :]:
                 costs[name] = 4
             elif name == view.name:
                 costs[name] = 3 if self._members_awaited() else 0
             else:
                 costs[name] = 2 - view.replica(name).is_batching
-        if costs and terms.r > 1 and self._reader.records.preloader.is_needed:
+        if costs and quorum.r > 1 and self._reader.records.preloader.is_needed:
             costs[preference.names_in_ring[0]] = 0  # The node that is asked first sends the bytes.
         return sorted(costs, key=costs.__getitem__)
 
@@ -215,7 +215,7 @@ class QuorumRead(Poll[str, PeerReply]):
         """Ask the first replicas, and `wait` for them."""
         for _ in range(self._at_once):
             self.ask_next()
-        return self.wait(self._terms.timeout)
+        return self.wait(self._quorum.timeout)
 
     def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
         """Return what the read has found. Raises `QuorumNotMet` if too few answers count."""
@@ -223,7 +223,7 @@ class QuorumRead(Poll[str, PeerReply]):
         counted = tally.counted()
         if needs_quorum and self._verdict != "won":
             raise QuorumNotMet("read", len(counted), tally.needed, tally.fault_summary())
-        record, are_equal = tally.merged(self._terms.keeps_latest), True
+        record, are_equal = tally.merged(self._quorum.keeps_latest), True
         for known in tally.records.values():
             are_equal = are_equal and (known is record or known.has_same_versions(record))
         return ReplicaAnswers(record, counted, dict(tally.records), are_equal)
@@ -272,7 +272,7 @@ class QuorumRead(Poll[str, PeerReply]):
     def _ask(self, name: str) -> None:
         # Only the first replica is asked for the bytes, the others only for their versions.
         full, self._have_bytes = not self._have_bytes, True
-        read = peer_messages.Read(*self._place, full, self._terms.strict, self._replaces)
+        read = peer_messages.Read(*self._place, full, self._quorum.strict, self._replaces)
         self.ask(name, self._reader.view.replica(name).call(read))
 
     def _ask_here(self, name: str) -> None:
@@ -281,7 +281,7 @@ class QuorumRead(Poll[str, PeerReply]):
         If other nodes have to answer too, a fast disk reads the body until then.
         """
         full, records = not self._have_bytes, self._reader.records
-        if full and self._terms.r > 1 and not self._replaces:
+        if full and self._quorum.r > 1 and not self._replaces:
             begun = records.begin_read(*self._place)
             # If this copy counts only together with others, they have to be asked at once.
             if begun is not None and not self._members_awaited():
@@ -344,7 +344,7 @@ class QuorumRead(Poll[str, PeerReply]):
             self._ask_aside(awaiting)
 
     def _members_awaited(self) -> tuple[str, ...]:
-        return self._reader.members_awaited(*self._place, self._terms.strict)
+        return self._reader.members_awaited(*self._place, self._quorum.strict)
 
     def note_answer(self, name: str, answer: PeerReply) -> None:
         assert isinstance(answer, peer_messages.ReadReply)
@@ -369,7 +369,7 @@ class QuorumRead(Poll[str, PeerReply]):
         if self.is_enough():
             return ASK_NEXT_AFTER_S
         self._reader.counted("read", "late")
-        self.tally.patient = left_s > self._terms.timeout - PATIENCE_S
+        self.tally.patient = left_s > self._quorum.timeout - PATIENCE_S
         return Poll.note_silence(self, left_s)
 
     def is_enough(self) -> bool:
@@ -391,7 +391,7 @@ async def fetch_contents(
     place: tuple[bytes, bytes],
     record: Record,
     copies: Mapping[str, Record],
-    terms: QuorumOptions,
+    quorum: QuorumOptions,
     *,
     others: Sequence[str] = (),
     wanted: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
@@ -405,7 +405,7 @@ async def fetch_contents(
     def ask(name: str) -> Deferred[PeerReply]:
         return view.replica(name).call(peer_messages.Read(*place, True))
 
-    names, until = [*copies, *others], pace.clock.seconds() + terms.timeout
+    names, until = [*copies, *others], pace.clock.seconds() + quorum.timeout
     while lacking := {v.id for v in wanted(record) if v.stripped}:
         names = [n for n in names if n not in copies or _has_any(copies[n], lacking)]
         inquiry = Inquiry(ask, names, 1, pace)
@@ -416,8 +416,8 @@ async def fetch_contents(
         for name, reply in inquiry.answers.items():
             assert isinstance(reply, peer_messages.ReadReply)
             names.remove(name)
-            record = record.merge(reply.record, latest=terms.keeps_latest)
-    return record.newest() if terms.keeps_latest else record
+            record = record.merge(reply.record, latest=quorum.keeps_latest)
+    return record.newest() if quorum.keeps_latest else record
 
 
 def _has_any(record: Record, ids: set[str]) -> bool:

@@ -26,7 +26,7 @@ from dynamo.kernel.coordinator.requests import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.peers.transfer import deliver_record, tell_until_heard
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
@@ -50,7 +50,7 @@ class ReplicationContext:
     clock: IReactorTime
     counted: Callable[[str, str], None]
     """A function that counts an operation and its outcome in the metrics."""
-    grace: GracePeriods
+    in_flight: WorkInFlight
     """The requests in progress. Previous owners keep data that one of them may still need."""
     lateness: TimeoutQueue = attrs.field(init=False)
 
@@ -94,7 +94,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
     `answered` fires when each ring has W acknowledgements. It fails at the time-out, or earlier if
     too few nodes can still acknowledge. To cancel it does not stop the work.
 
-    `since` is the moment of `GracePeriods` at which the request began. The request counts as in
+    `since` is the moment of `WorkInFlight` at which the request began. The request counts as in
     progress from now on, until all nodes have answered. So call `start` or `give_up`.
     """
 
@@ -102,16 +102,16 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         self,
         replication: ReplicationContext,
         place: tuple[bytes, bytes],
-        terms: QuorumOptions,
+        quorum: QuorumOptions,
         preference: PreferenceList,
         since: int,
     ) -> None:
         Poll.__init__(self, replication.clock, replication.lateness)
-        self._replication, self._place, self._terms = replication, place, terms
-        self._since = replication.grace.enter(since)
-        self._rings = [RingWrite(preference, terms.w)]
+        self._replication, self._place, self._quorum = replication, place, quorum
+        self._since = replication.in_flight.enter(since)
+        self._rings = [RingWrite(preference, quorum.w)]
         if preference.second_ring is not None:
-            self._rings.append(RingWrite(preference.second_ring, terms.w))
+            self._rings.append(RingWrite(preference.second_ring, quorum.w))
         self._counted_by: dict[Target, list[RingWrite]] = {}
         """The rings that count the answer of each target."""
         self._unhinted: list[str] = []
@@ -127,7 +127,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         """Send the record to all targets. If it `is_stored`, this node has it on disk already, with
         the hints for absent owners."""
         self.record, self._is_stored = record, is_stored
-        self._merge = Merge(*self._place, record, self._terms.keeps_latest)
+        self._merge = Merge(*self._place, record, self._quorum.keeps_latest)
         me = self._replication.view.name if is_stored else ""
         if me:
             self.acks[me] = record.context
@@ -223,7 +223,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
             # the hint says (`dynamo.kernel.model.isolated_writes`).
             self._keep_hint(target.fallback_for or target.name)
         else:
-            self.answered.errback(QuorumNotMet("write", 0, self._terms.w, why))
+            self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, why))
 
     def note_error(self, name: Target, error: BaseException) -> None:
         self._replication.counted("write", "failed")
@@ -244,7 +244,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
                 if target.name in ring.tally.open and not target.fallback_for:
                     self._replication.counted("write", "late")
                     self._stand_in_for(target.name, ring, is_late=True)
-        return inf if self.answered.called else max(self._terms.timeout - FALLBACK_AFTER_S, 0)
+        return inf if self.answered.called else max(self._quorum.timeout - FALLBACK_AFTER_S, 0)
 
     def finish(self) -> None:
         if not self.answered.called:
@@ -257,7 +257,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
                 if isinstance(error, PeerUnreachable) and error.sent
             ]
             self._ask_for_hints_later(silent, self._unhinted)
-        self._replication.grace.leave(self._since)
+        self._replication.in_flight.leave(self._since)
 
     def _stand_in_for(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
         """Have another node keep the record or a hint for an owner that did not take the record.
@@ -268,7 +268,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
             return
         if ring.replaced_by.get(owner) in ring.tally.open and not is_late:
             return
-        if ring.more_fallbacks and not self._terms.strict:
+        if ring.more_fallbacks and not self._quorum.strict:
             fallback = ring.take_fallback(owner)
             self._counted_by.setdefault(fallback, []).append(ring)
             if fallback not in self.open:  # The other ring may have chosen the same one.
@@ -288,10 +288,10 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         elif not self.acks:
             self._unhinted.append(owner)
         elif owner not in self.acks:
-            replication.grace.enter(self._since)
+            replication.in_flight.enter(self._since)
             asked = Deferred.fromCoroutine(self._ask_for_hint(owner))
             asked.addErrback(_not_hinted, owner)
-            asked.addBoth(lambda _: replication.grace.leave(self._since))
+            asked.addBoth(lambda _: replication.in_flight.leave(self._since))
 
     async def _ask_for_hint(self, owner: str) -> None:
         """Ask the nodes that acknowledged, one after the other, until one keeps the hint."""

@@ -185,18 +185,18 @@ class Attempt(msgspec.Struct, frozen=True):
     """True if the client says that it has tried before. Many clients say neither."""
 
 
-def stays() -> bool:
+def never_leaves() -> bool:
     """Return False, because the client still waits. This is the default for `left`."""
     return False
 
 
-def require_client(left: Callable[[], bool]) -> None:
+def require_client(client_left: Callable[[], bool]) -> None:
     """Raise `BadRequest` if the client has gone.
 
     The client would not learn of the change, and may have sent a newer one through another node
     since.
     """
-    if left():
+    if client_left():
         raise BadRequest(
             "client_left",
             "The client closed the connection, or its sending side, before the change was made, so "
@@ -229,7 +229,7 @@ def to_the_end(work: Coroutine[Any, Any, T]) -> Deferred[T]:
 
 
 def require_recent_read(
-    clock: IReactorTime, left: Callable[[], bool] = stays, began: float | None = None
+    clock: IReactorTime, client_left: Callable[[], bool] = never_leaves, began: float | None = None
 ) -> Callable[[], bool]:
     """Return a function to use in place of `left` for a change that depends on an earlier read.
 
@@ -242,7 +242,7 @@ def require_recent_read(
     def has_left() -> bool:
         if clock.seconds() > until:
             raise NotReady("The file may have changed since this node has read it. Try again.")
-        return left()
+        return client_left()
 
     return has_left
 
@@ -362,10 +362,10 @@ class WriteOrder(msgspec.Struct, frozen=True):
     context: Context | None
     """The versions that the client has seen, and that the write replaces. None means all that the
     node that gives the dot holds, and for a delete all that a read shows."""
-    terms: QuorumOptions
+    quorum: QuorumOptions
     attempt: Attempt | None = None
     """The client's retry key, None if the client will not send the request again."""
-    left: Callable[[], bool] = stays
+    client_left: Callable[[], bool] = never_leaves
     """A function that returns True once the client has gone. Its write must then not take
     effect."""
     after: int = 0
@@ -376,7 +376,7 @@ class WriteOrder(msgspec.Struct, frozen=True):
     @property
     def competes_by_stamp(self) -> bool:
         """Return True if the version needs a higher stamp than those that the owners hold."""
-        return self.terms.keeps_latest and not self.is_new_key
+        return self.quorum.keeps_latest and not self.is_new_key
 
     @property
     def write(self) -> bytes:

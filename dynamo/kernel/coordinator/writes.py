@@ -113,20 +113,20 @@ class WriteCoordinator:
         Raises `QuorumNotMet`, or `StorageFull` if full disks are the reason. Raises `Replaced` if
         the client repeats a write that a newer one has replaced.
         """
-        replication, terms = self.replication, order.terms
+        replication, quorum = self.replication, order.quorum
         if has_later_fields(order):
             await require_later_release(replication.view.protocol, "this kind of file")
         stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
-        since = replication.grace.enter()
+        since = replication.in_flight.enter()
         try:
-            if order.draft is None and order.context is None and not terms.keeps_latest:
+            if order.draft is None and order.context is None and not quorum.keeps_latest:
                 order = await self._with_shown_context(order)
             place = (order.bucket_id, order.key)
-            preference = self.preferences.preference_list(*place, terms.n, terms.strict)
+            preference = self.preferences.preference_list(*place, quorum.n, quorum.strict)
             if order.draft is not None and not (
                 preference.all_healthy and len(preference.by_ring) == 1
             ):
-                require_reachable(preference, terms.w)
+                require_reachable(preference, quorum.w)
             if self.preferences.is_isolated or order.bucket_id in self.doubtful_buckets:
                 # The others may have deleted the bucket and made it again, or an earlier deletion
                 # may arrive late.
@@ -147,11 +147,11 @@ class WriteCoordinator:
                 raise NotReady("Another try of this request is being stored. Try again.") from None
             return await self.retries.earlier_answer(order, preference, since, found)
         finally:
-            replication.grace.leave(since)
+            replication.in_flight.leave(since)
 
     async def _with_shown_context(self, order: WriteOrder) -> WriteOrder:
         """Return a delete with the context of all versions that a read shows, if there are any."""
-        shown = await self.reader.read_shown(order.bucket_id, order.key, order.terms)
+        shown = await self.reader.read_shown(order.bucket_id, order.key, order.quorum)
         # If a record was lost, its context is too. The node that gives the dot knows that.
         return replace(order, context=shown.context or None)
 
@@ -178,7 +178,7 @@ class WriteCoordinator:
         fallbacks come last, and so do nodes whose copies do not stay (`QuorumOptions.kept`).
         """
         me, names = self.replication.view.name, list(preference.names_in_ring)
-        blind = preference.owners[order.terms.kept :]
+        blind = preference.owners[order.quorum.kept :]
         if not preference.all_healthy:
             blind += tuple(target.name for target in preference.targets if target.fallback_for)
         if blind and order.context is None:
@@ -200,7 +200,7 @@ class WriteCoordinator:
 
         If this node's disk does not take it, one of the `others` gives the dot.
         """
-        replication, terms, place = self.replication, order.terms, (order.bucket_id, order.key)
+        replication, quorum, place = self.replication, order.quorum, (order.bucket_id, order.key)
         me, spread = replication.view.name, None
         context, lacked = order.context, self.owners_with_missed_writes(*place)
         try:
@@ -212,7 +212,7 @@ class WriteCoordinator:
             if order.competes_by_stamp:
                 stamp = await self._raise_stamp(order, preference, stamp, me)
             claims = self.reserver.reservations.claims(place, order.write)
-            require_client(order.left)
+            require_client(order.client_left)
             stored = replication.records.store_client_write(
                 *place,
                 order.draft,
@@ -220,13 +220,13 @@ class WriteCoordinator:
                 stamp=stamp,
                 context=context,
                 claims=claims,
-                latest=terms.keeps_latest,
+                latest=quorum.keeps_latest,
                 write=order.write,
                 owner=me in preference.all_owners,
                 missed_by=preference.owners_to_hint(me),
             )
             # Once on disk, the version has to reach the other replicas, even if the client goes.
-            spread = ReplicaFanOut(replication, place, terms, preference, since)
+            spread = ReplicaFanOut(replication, place, quorum, preference, since)
             stored.addCallbacks(spread.start, spread.give_up, callbackArgs=(True,))
             await spread.answered
         except (StorageFault, Overloaded) as error:
@@ -238,7 +238,7 @@ class WriteCoordinator:
 
     async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
         """Return this node's record merged with those of the owners that may know more."""
-        place, latest = (order.bucket_id, order.key), order.terms.keeps_latest
+        place, latest = (order.bucket_id, order.key), order.quorum.keeps_latest
         lost = await self._read_from_others(*place, lacked, latest)
         known = lost.merge(self.replication.records.read(*place, whole=False), latest=latest)
         if order.attempt is not None and known.has_write(order.write):
@@ -271,19 +271,19 @@ class WriteCoordinator:
         stamp = max(stamp, reserved.stamp + 1)
         if order.competes_by_stamp:
             stamp = await self._raise_stamp(order, preference, stamp, node)
-        require_client(order.left)
+        require_client(order.client_left)
         record = reserved.record.put(
             order.draft,
             actor=reserved.actor,
             counter=reserved.counter,
             stamp=stamp,
             context=order.context,
-            latest=order.terms.keeps_latest,
+            latest=order.quorum.keeps_latest,
             write=order.write,
         )
         check_growth(reserved.record, record)
         place = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, place, order.terms, preference, since)
+        spread = ReplicaFanOut(self.replication, place, order.quorum, preference, since)
         spread.start(record)
         await spread.answered
         return _result(order, record, spread, node if reserved.actor else view.name)
@@ -297,24 +297,24 @@ class WriteCoordinator:
         version of its own. `refusal` says why this node could not give a dot. It is raised only if
         no other node gives a reason.
         """
-        terms = order.terms
+        quorum = order.quorum
         write = b"" if order.draft is None else order.draft.write
-        if order.draft is None and terms.keeps_latest:
+        if order.draft is None and quorum.keeps_latest:
             write = order.write or f"delete {self.replication.view.name} {stamp}".encode()
         if not write and order.context is not None:
             return "", ReserveReply("", 0, 0, Record(dict(order.context)))
         context = None if order.context is None else dict(order.context)
-        op = Reserve(order.bucket_id, order.key, write, context, terms.keeps_latest)
+        op = Reserve(order.bucket_id, order.key, write, context, quorum.keeps_latest)
         view = self.replication.view
         inquiry = Inquiry(lambda name: view.replica(name).call(op), names, 1, self._lateness)
-        await inquiry.start(terms.timeout)
+        await inquiry.start(quorum.timeout)
         for name, reply in inquiry.answers.items():
             assert isinstance(reply, ReserveReply)
             return name, reply
         error = inquiry.error or refusal
         if isinstance(error, StorageFull | Overloaded):
             raise error
-        raise QuorumNotMet("write", 0, terms.w, str(error or "no node answered"))
+        raise QuorumNotMet("write", 0, quorum.w, str(error or "no node answered"))
 
     async def reserve(self, op: Reserve) -> ReserveReply:
         """Reserve a dot for a write that another node coordinates. This handles `Reserve`.
@@ -388,10 +388,10 @@ class WriteCoordinator:
         even if too few owners answer. Raises `OtherTryStored`, because with a higher stamp this try
         would replace what was written since.
         """
-        terms = order.terms
-        if order.context and not terms.strict:
+        quorum = order.quorum
+        if order.context and not quorum.strict:
             stamp = max(stamp, await self._stamp_of_seen(order, preference) + 1)
-        audience = find_audience(preference.owners, asked, terms.strict, terms.timeout)
+        audience = find_audience(preference.owners, asked, quorum.strict, quorum.timeout)
         if audience is None:
             return stamp
         is_stored_here = asked == self.replication.view.name

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo import __version__
 from dynamo.config import Config
-from dynamo.kernel.events import HappeningReport
+from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.actors import random_epoch
@@ -70,7 +70,7 @@ class NodeIdentity:
 
     _acked_layout: Callable[[], int] = attrs.field(default=lambda: 0, init=False)
     _transfer_report: Callable[[], TransferReport] = attrs.field(default=TransferReport, init=False)
-    _reports: Callable[[], tuple[HappeningReport, ...]] = attrs.field(default=tuple, init=False)
+    _reports: Callable[[], tuple[NoticeReport, ...]] = attrs.field(default=tuple, init=False)
     _is_flooded: Callable[[], bool] = attrs.field(default=lambda: False, init=False)
     _describe: Callable[..., None] | None = attrs.field(default=None, init=False)
     _messages: int = 0
@@ -92,7 +92,7 @@ class NodeIdentity:
         *,
         acked_layout: Callable[[], int],
         transfer_report: Callable[[], TransferReport],
-        happenings: Callable[[], tuple[HappeningReport, ...]],
+        notices: Callable[[], tuple[NoticeReport, ...]],
         is_flooded: Callable[[], bool],
         describe: Callable[..., None],
     ) -> None:
@@ -100,12 +100,12 @@ class NodeIdentity:
 
         `acked_layout()` returns the newest layout version that every request in progress here uses.
         `transfer_report()` returns how far this node is with copying the data that it will own.
-        `happenings()` returns what happened here and others cannot know.
+        `notices()` returns what happened here and others cannot know.
         `is_flooded()` returns True if more datagrams arrive than this node can read.
         `describe(**changes)` changes this node's `MemberRecord`, and spreads it by gossip.
         """
         self._acked_layout, self._transfer_report = acked_layout, transfer_report
-        self._describe, self._reports = describe, happenings
+        self._describe, self._reports = describe, notices
         self._is_flooded = is_flooded
 
     def member(self) -> MemberRecord:

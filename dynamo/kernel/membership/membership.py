@@ -57,7 +57,7 @@ from dynamo.kernel.membership.peers import SOON_S, PeerState, PeerTable, member_
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
 from dynamo.kernel.membership.stories import MemberStory
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.state.layout_store import LayoutStore
@@ -90,11 +90,11 @@ class Membership:
 
     `about_me()` returns this node's `NodeInfo`. `remote(name, address)` returns a `Peer` to talk
     to. `pauses` notices that this process stood still. `copies` is the default number of copies N.
-    `timeout` is the limit for one question to a peer, in seconds. `aside` runs long computations,
-    in another thread if the node has one. `on_left()` is called when this node has left the ring
-    for good. `on_twin(address)` is called with an address where another process may run on a copy
-    of this data directory. `tell(happening)` tells people that a member went away or came back.
-    `processes` is the number of members that this node's host is configured for.
+    `timeout` is the limit for one question to a peer, in seconds. `in_thread` runs long
+    computations, in another thread if the node has one. `on_left()` is called when this node has
+    left the ring for good. `on_twin(address)` is called with an address where another process may
+    run on a copy of this data directory. `tell(notice)` tells people that a member went away or
+    came back. `processes` is the number of members that this node's host is configured for.
     """
 
     has_handed_over = False
@@ -128,9 +128,9 @@ class Membership:
         codec: GossipCodec,
         copies: int,
         timeout: float,
-        grace: GracePeriods,
+        in_flight: WorkInFlight,
         rng: Random,
-        aside: Run,
+        in_thread: Run,
         on_left: Callable[[], object],
         on_twin: Callable[[str], object],
         tell: Tell = tell_nobody,
@@ -149,7 +149,9 @@ class Membership:
         self.rollback: RollbackDetector | None = None
         placed = RingMember(me.name, me.zone, me.weight)
         none = Ring((), me.partitions, copies)
-        self.layouts = LayoutService(placed, none, layout_store, grace, rng, clock, self, aside)
+        self.layouts = LayoutService(
+            placed, none, layout_store, in_flight, rng, clock, self, in_thread
+        )
         self.ring: Ring = self.layouts.ring
         self.second_ring: Ring | None = self.layouts.second_ring
         self._actors = ActorAllocator(node_state, about_me, clock, self._actor_chosen, rng)
@@ -528,10 +530,10 @@ class Membership:
     def record(self, name: str) -> MemberRecord | None:
         return self.peers.record(name)
 
-    def hindrance(self, name: str) -> str:
+    def blocker(self, name: str) -> str:
         if name != self.name:
             known = self.peers.by_name.get(name)
-            return "" if known is None else known.hindrance
+            return "" if known is None else known.blocker
         if self.own.is_shut_in:
             return "its TCP connections to most other members fail"
         is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S

@@ -103,11 +103,11 @@ class PeerState:
         return self.member.is_running
 
     @property
-    def hindrance(self) -> str:
+    def blocker(self) -> str:
         """The reason why a member that is up cannot follow a change of the ring, or ""."""
         if self.standing is Standing.UNREACHABLE:
             return f"TCP connections to its port {self.member.address} fail"
-        return self.info.moved.hindrance if self.info is not None and self.is_running else ""
+        return self.info.moved.blocker if self.info is not None and self.is_running else ""
 
     def clock_ahead(self, wall: float, now: float) -> float:
         """Return the least number of seconds by which the member's clock is ahead, negative if
@@ -586,7 +586,7 @@ class PeerTable:
             return REASK_S
         if doubt_s > 0:
             return max(doubt_s, SOON_S)
-        return TROUBLE_S if self._buckets.unstored or hello.moved.hindrance else None
+        return TROUBLE_S if self._buckets.unstored or hello.moved.blocker else None
 
     def _problem(self, known: PeerState, hello: NodeInfo) -> str:
         mine = self._mine

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 
 from dynamo.kernel import events
-from dynamo.kernel.events import Happening, HappeningReport, MembersChange, Tell
+from dynamo.kernel.events import MembersChange, Notice, NoticeReport, Tell
 from dynamo.kernel.gossip.swim.effects import MemberChanged
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
@@ -49,12 +49,12 @@ class MemberStory:
 
         `now` is in seconds of a monotonic clock.
         """
-        happening = self._happening(change, now)
-        if happening is not None:
-            self._tell(happening)
-        return happening is not None
+        notice = self._notice(change, now)
+        if notice is not None:
+            self._tell(notice)
+        return notice is not None
 
-    def _happening(self, change: MemberChanged, now: float) -> Happening | None:
+    def _notice(self, change: MemberChanged, now: float) -> Notice | None:
         member, before, cause = change.member, change.before, change.cause
         host = host_of(member.name)
         running = self._running.setdefault(host, set())
@@ -160,13 +160,13 @@ class RingStory:
 
 
 class Repeats:
-    """Recognizes a happening that another process of the same host has just reported."""
+    """Recognizes a notice that another process of the same host has just reported."""
 
     def __init__(self) -> None:
         self._told: dict[tuple[str, str], tuple[float, set[str]]] = {}
         """By host and gist, the time of the first report, and the processes that made one."""
 
-    def is_repeat(self, reporter: str, report: HappeningReport) -> bool:
+    def is_repeat(self, reporter: str, report: NoticeReport) -> bool:
         """Note a report of a member. Return True if people know of it already."""
         if len(self._told) > KEPT:
             del self._told[next(iter(self._told))]

@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.quorum.barriers import GracePeriods, RequestFences
+from dynamo.kernel.quorum.barriers import RequestFences, WorkInFlight
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import control_messages
@@ -56,7 +56,7 @@ class TombstoneResponder:
     """Return what this node's next request will say of its sender. None while the node has not
     stored the number of this start yet."""
 
-    grace: GracePeriods
+    in_flight: WorkInFlight
     min_layout: Callable[[], int]
     """Return the lowest layout version whose requests this node accepts."""
 
@@ -86,8 +86,8 @@ class TombstoneResponder:
         fence = self.origin()
         if fence is None:
             raise NotReady("This node has just started and cannot number its requests yet.")
-        ended = not op.mark or self.grace.has_passed(op.mark)
-        return control_messages.TombstoneDrainReply(ended, self.grace.mark_moment(), fence)
+        ended = not op.mark or self.in_flight.has_passed(op.mark)
+        return control_messages.TombstoneDrainReply(ended, self.in_flight.mark_moment(), fence)
 
     def _fence(self, op: control_messages.TombstoneFence) -> PeerReply:
         self._require_same_ring(op.ring, len(op.keys))

@@ -6,7 +6,7 @@ classes cover these cases:
 
 - `RequestFences` refuses requests of a member that are older than a given one. Such a request may
   have waited in the network, or in a socket of a paused process.
-- `GracePeriods` tells when all work has ended that began before a given moment. This is the idea of
+- `WorkInFlight` tells when all work has ended that began before a given moment. This is the idea of
   read-copy-update (McKenney and Slingwine, "Read-Copy Update", 1998).
 - `KeyWatches` tells if a key was touched between two questions about it. Two equal answers alone do
   not prove that.
@@ -63,7 +63,7 @@ def _order(origin: MessageOrigin) -> tuple[int, int]:
 
 
 @attrs.define
-class GracePeriods:
+class WorkInFlight:
     """The work on this node that carries records from one place to another.
 
     Several holders can share a piece of work, for example a read and each message that is made from

@@ -134,14 +134,14 @@ class Cleanup:
         if not self._work and not self._find():
             return False
         work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
-        since = self.context.grace.enter()
+        since = self.context.in_flight.enter()
         try:
             more = await self._stretch(work)
         except (PeerFault, NotReady, CleanupStopped) as error:
             self._hold(str(error))
             return False
         finally:
-            self.context.grace.leave(since)
+            self.context.in_flight.leave(since)
         if not more:
             self._work.popleft()
         if not self._work and self._left:

@@ -120,11 +120,11 @@ class HintTransfer:
         return []
 
     async def _pass_on(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
-        since = self.context.grace.enter()
+        since = self.context.in_flight.enter()
         try:
             await self._pass_batch(coming, found)
         finally:
-            self.context.grace.leave(since)
+            self.context.in_flight.leave(since)
 
     async def _pass_batch(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
         records, calls, hints, size = self.context.keeper.records, [], [], 0

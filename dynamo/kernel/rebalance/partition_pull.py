@@ -307,7 +307,7 @@ class PartitionPuller:
         """Pull a piece of one partition, and queue it again if there is more."""
         if not self.context.view.is_healthy(pull.peer):
             return
-        since = self.context.grace.enter()
+        since = self.context.in_flight.enter()
         try:
             done = await pull.step(self.clock.seconds())
             self.has_room = self.has_room or pull.done > 0
@@ -323,7 +323,7 @@ class PartitionPuller:
             log.failure("Copying a partition from {peer} failed", peer=pull.peer)
             return
         finally:
-            self.context.grace.leave(since)
+            self.context.in_flight.leave(since)
         if pull not in self._underway:
             return  # The work began anew meanwhile.
         pair = (pull.partition, pull.peer, pull.copies)

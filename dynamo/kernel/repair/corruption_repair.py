@@ -32,7 +32,7 @@ from dynamo.kernel.events import Tell, copies_repaired, tell_nobody
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.peers.read_dependencies import is_given_up
 from dynamo.kernel.peers.transfer import fetch_chunk, other_members, send_missing_chunks
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import ReadTally, majority
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.records import accounting
@@ -76,7 +76,7 @@ class CorruptionRepair:
     wake: Callable[[], object] = lambda: None
     """Make the runner call `step` soon."""
 
-    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     tell: Tell = tell_nobody
     repaired: int = 0
     _busy_since: float | None = None
@@ -158,11 +158,11 @@ class CorruptionRepair:
 
     async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
         """Try to repair a record. Return True if there is nothing left to do for it."""
-        since = self.grace.enter()
+        since = self.in_flight.enter()
         try:
             is_done = await self._mend_held(bucket_id, key)
         finally:
-            self.grace.leave(since)
+            self.in_flight.leave(since)
         if is_done:
             self._mutual_since.pop((bucket_id, key), None)
         return is_done

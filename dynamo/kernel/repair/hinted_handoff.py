@@ -39,7 +39,7 @@ from dynamo.kernel.peers.transfer import (
     other_members,
     send_missing_chunks,
 )
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import BucketTable
@@ -92,7 +92,7 @@ class HintedHandoff:
     buckets: BucketTable
     isolated: IsolatedFiles
     actor: Callable[[], str]
-    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     seconds: Callable[[], float] = lambda: 0.0
     """Returns the present time by a monotonic clock."""
 
@@ -163,11 +163,11 @@ class HintedHandoff:
         return any(progress)
 
     async def _deliver_held(self, target: str) -> bool:
-        since = self.grace.enter()
+        since = self.in_flight.enter()
         try:
             return await self._deliver(target)
         finally:
-            self.grace.leave(since)
+            self.in_flight.leave(since)
 
     async def _deliver(self, target: str) -> bool:
         """Deliver one batch to `target`. Return True if there may be more to do now."""

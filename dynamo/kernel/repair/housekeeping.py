@@ -17,7 +17,7 @@ from dynamo.features.versioning.counting_task import VersionCounting
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCKS_MS
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -78,7 +78,7 @@ class DeletedBucket(NamedTuple):
     name: str
     bucket_id: bytes
     moment: int
-    """Requests that began before this moment of `GracePeriods` may still store a file there."""
+    """Requests that began before this moment of `WorkInFlight` may still store a file there."""
 
 
 @attrs.define(eq=False)
@@ -94,7 +94,7 @@ class BucketCleanup:
     records: RecordStore
     buckets: BucketTable
     isolated: IsolatedFiles
-    grace: GracePeriods
+    in_flight: WorkInFlight
     freed: int = 0
     _seen: dict[str, int] = attrs.field(factory=dict)
     """By bucket name, the last generation that was put into `_waiting`."""
@@ -123,7 +123,7 @@ class BucketCleanup:
         """Delete some keys. Return True if there may be more."""
         if not self._waiting:
             self._find_deleted()
-        if not self._waiting or not self.grace.has_passed(self._waiting[0].moment):
+        if not self._waiting or not self.in_flight.has_passed(self._waiting[0].moment):
             return False
         gone = self._waiting[0]
         if self._searched is not None:
@@ -140,7 +140,7 @@ class BucketCleanup:
 
     async def _search(self, gone: DeletedBucket) -> bool:
         """Bring some files to the present bucket. Return True if there is more to do now."""
-        since = self.grace.enter()
+        since = self.in_flight.enter()
         try:
             self._searched = await self.isolated.save_some(gone.bucket_id, self._searched or b"")
             return True
@@ -152,7 +152,7 @@ class BucketCleanup:
                 why=error,
             )
         finally:
-            self.grace.leave(since)
+            self.in_flight.leave(since)
         self._waiting.rotate(-1)
         self._searched, self._put_off = b"", self._put_off + 1
         if self._put_off < len(self._waiting):
@@ -165,7 +165,7 @@ class BucketCleanup:
         for name, bucket in self.buckets.states.items():
             gone = 0 if bucket.is_entry else bucket.generations_gone
             for generation in range(self._seen.get(name, 0) + 1, gone + 1):
-                moment = moment or self.grace.mark_moment()
+                moment = moment or self.in_flight.mark_moment()
                 old = DeletedBucket(name, Bucket(name, generation).bucket_id, moment)
                 self._waiting.append(old)
             self._seen[name] = max(gone, self._seen.get(name, 0))

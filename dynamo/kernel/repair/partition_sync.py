@@ -19,7 +19,7 @@ from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.peers.tree_responder import TreeResponder
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
@@ -60,7 +60,7 @@ class RepairContext:
 
     view: ClusterView
     keeper: TreeResponder
-    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     tally: RepairCounters = attrs.field(factory=RepairCounters)
     slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(MENDING_MAX))
 
@@ -204,11 +204,11 @@ class PartitionSync:
             raise lost
 
     async def _mend_held(self, key: Key) -> None:
-        since = self.context.grace.enter()
+        since = self.context.in_flight.enter()
         try:
             await self._mend(*key)
         finally:
-            self.context.grace.leave(since)
+            self.context.in_flight.leave(since)
 
     def _mending(self, key: Key) -> Deferred[None]:
         return Deferred.fromCoroutine(self._mend_held(key))

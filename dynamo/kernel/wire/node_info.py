@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from dynamo.errors import PeerBroke
-from dynamo.kernel.events import HappeningReport
+from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
@@ -90,7 +90,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     moved: TransferReport = TransferReport()
     """Progress of copying data that the node will own after a ring change."""
 
-    happened: tuple[HappeningReport, ...] = ()
+    happened: tuple[NoticeReport, ...] = ()
     """Recent events of the node that others cannot know, the latest last."""
 
     uptime: float = 0.0

@@ -162,7 +162,7 @@ class RingApi:
     underway: Callable[[], RingChangeStatus]
     """Returns this node's progress with a change of the ring."""
 
-    aside: Run
+    in_thread: Run
     """Runs a long computation outside the reactor's thread."""
 
     copies: int
@@ -286,7 +286,7 @@ class RingApi:
             raise Overloaded("queue for ring plans")
         self._planning = True
         waiting: Deferred[ChangePlan] = Deferred()
-        self.aside(work).addBoth(self._planned, waiting)
+        self.in_thread(work).addBoth(self._planned, waiting)
         return await waiting
 
     def _planned(self, result: Any, waiting: Deferred[ChangePlan]) -> None:

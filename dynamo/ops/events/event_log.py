@@ -1,6 +1,6 @@
 """The latest events of a node, from which each client gets those that it has not seen.
 
-There are two kinds of events. A *happening*, such as the death of a member, is kept until there are
+There are two kinds of events. A *notice*, such as the death of a member, is kept until there are
 `KEPT` newer ones. A *state*, such as that of one member, replaces the older state of the same
 thing. So the log stays small, and a client that was away or slow gets each present state once.
 """
@@ -12,12 +12,12 @@ from collections import deque
 import attrs
 
 KEPT = 1000
-"""Happenings that the log keeps."""
+"""Notices that the log keeps."""
 
 
 @attrs.frozen
 class Event:
-    """A happening, or the new state of a thing."""
+    """A notice, or the new state of a thing."""
 
     number: int
     """Position of the event in the log. Each event has a higher number than those before."""
@@ -27,7 +27,7 @@ class Event:
     """Content of the event as JSON."""
 
     at: float = 0.0
-    """Time of a happening, in seconds since the epoch."""
+    """Time of a notice, in seconds since the epoch."""
 
 
 class EventLog:
@@ -39,15 +39,15 @@ class EventLog:
         self._first_whole = 0
         """A client that has seen this number or a later one can get all that it missed."""
         self._kept = kept
-        self._happenings: deque[Event] = deque()
+        self._notices: deque[Event] = deque()
         self._states: dict[tuple[str, str], Event] = {}
         """By kind and name of the thing, its state. The order is that of the numbers."""
 
-    def add_happening(self, kind: str, data: bytes, at: float = 0.0) -> None:
+    def add_notice(self, kind: str, data: bytes, at: float = 0.0) -> None:
         """Add an event that happened, and forget the oldest one if there are too many."""
-        self._happenings.append(self._next(kind, data, at))
-        if len(self._happenings) > self._kept:
-            self._first_whole = max(self._first_whole, self._happenings.popleft().number)
+        self._notices.append(self._next(kind, data, at))
+        if len(self._notices) > self._kept:
+            self._first_whole = max(self._first_whole, self._notices.popleft().number)
 
     def set_state(self, kind: str, name: str, data: bytes) -> None:
         """Replace the state of a thing. Do nothing if it is unchanged."""
@@ -70,7 +70,7 @@ class EventLog:
         if not self._first_whole <= number <= self.last:
             return None
         found: list[Event] = []
-        for events in (self._happenings, self._states.values()):
+        for events in (self._notices, self._states.values()):
             for event in reversed(events):
                 if event.number <= number:
                     break
@@ -81,12 +81,12 @@ class EventLog:
         """Return the present states, in the order in which they were set."""
         return list(self._states.values())
 
-    def latest_happenings(self, count: int) -> list[Event]:
-        """Return so many happenings, the latest first.
+    def latest_notices(self, count: int) -> list[Event]:
+        """Return so many notices, the latest first.
 
         Those that other nodes report may come late, so the order is not that of the numbers.
         """
-        return sorted(self._happenings, key=lambda e: (e.at, e.number), reverse=True)[:count]
+        return sorted(self._notices, key=lambda e: (e.at, e.number), reverse=True)[:count]
 
     def _next(self, kind: str, data: bytes, at: float = 0.0) -> Event:
         self.last += 1

@@ -198,8 +198,8 @@ class EventStreams:
     def _format(self, events: list[Event]) -> bytes:
         """Return events as they are sent.
 
-        Happenings come last, and each has its id. So a client whose connection breaks in between
-        gets no happening twice, and only the states that it missed.
+        Notices come last, and each has its id. So a client whose connection breaks in between
+        gets no notice twice, and only the states that it missed.
         """
         blocks = list(_blocks(events))
         if blocks:
@@ -221,12 +221,12 @@ def _has_ended(request: Request) -> bool:
 
 
 def _blocks(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
-    """Yield the kind and the content of each event to send, and for a happening its number."""
+    """Yield the kind and the content of each event to send, and for a notice its number."""
     lists: dict[str, list[bytes]] = {}
-    happenings = []
+    notices = []
     for event in events:
         if event.kind == "happened":
-            happenings.append((event.kind, event.data, event.number))
+            notices.append((event.kind, event.data, event.number))
         else:
             lists.setdefault(event.kind, []).append(event.data)
     for kind, found in lists.items():
@@ -234,4 +234,4 @@ def _blocks(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
             yield kind, b'{"members":[%b]}' % b",".join(found), 0
         else:
             yield kind, found[-1], 0
-    yield from happenings
+    yield from notices

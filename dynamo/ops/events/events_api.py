@@ -22,7 +22,7 @@ PARAMETERS: Named = {
 }
 
 
-class HappeningJson(msgspec.Struct):
+class NoticeJson(msgspec.Struct):
     """A thing that happened to a node or to its data."""
 
     at: Moment
@@ -33,13 +33,13 @@ class HappeningJson(msgspec.Struct):
     text: str
 
 
-class _Happenings(msgspec.Struct):
-    events: list[HappeningJson]
+class _Notices(msgspec.Struct):
+    events: list[NoticeJson]
 
 
 _ANSWER = Returned(
-    {JSON.decode(): _Happenings, "text/event-stream": Any},
-    "The stream. With `past`, the latest happenings, the newest first.",
+    {JSON.decode(): _Notices, "text/event-stream": Any},
+    "The stream. With `past`, the latest notices, the newest first.",
 )
 _LAST_ID: Named = {"Last-Event-ID": about(str, "The same process then sends what was missed.")}
 
@@ -88,5 +88,5 @@ class EventsApi:
 
     async def _past(self, count: str) -> bytes:
         await self.refresh()
-        latest = self.log.latest_happenings(int(count))
+        latest = self.log.latest_notices(int(count))
         return b'{"events":[%b]}' % b",".join([event.data for event in latest])

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from dynamo.kernel.events import Happening, HappeningReport
+from dynamo.kernel.events import Notice, NoticeReport
 from dynamo.kernel.hosts import index_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.stories import TOGETHER_S, Repeats, RingStory
@@ -22,21 +22,21 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.events.events_api import HappeningJson
+from dynamo.ops.events.events_api import NoticeJson
 from dynamo.rest.object_response import timestamp
 
 REPORTS_MAX = 10
-"""Happenings that a node reports to the others at the same time."""
+"""Notices that a node reports to the others at the same time."""
 
 REPORTED_S = 3600.0
-"""Seconds for which a happening is reported."""
+"""Seconds for which a notice is reported."""
 
 log = make_logger()
 _LEVELS = {"error": log.error, "warn": log.warn, "info": log.info}
 
 
 class Journal:
-    """Writes happenings to the log, and adds them to `events`, which clients get.
+    """Writes notices to the log, and adds them to `events`, which clients get.
 
     `wall_clock()` returns seconds since the epoch.
     """
@@ -44,7 +44,7 @@ class Journal:
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self.events = EventLog()
         self._wall_clock = wall_clock
-        self._reports: deque[HappeningReport] = deque(maxlen=REPORTS_MAX)
+        self._reports: deque[NoticeReport] = deque(maxlen=REPORTS_MAX)
         self._reported = 0
         self._heard: dict[str, tuple[str, int]] = {}
         """By member, the run of its process and the number of its last report that was heard."""
@@ -54,23 +54,23 @@ class Journal:
         self.has_processes = False
         """True if a host of the cluster has several processes."""
 
-    def tell(self, happening: Happening) -> None:
+    def tell(self, notice: Notice) -> None:
         """Tell people that something happened."""
-        cause = f" ({happening.cause})" if happening.cause else ""
-        _LEVELS[happening.level]("{text}{cause}", text=happening.text, cause=cause)
-        if happening.quiet:
+        cause = f" ({notice.cause})" if notice.cause else ""
+        _LEVELS[notice.level]("{text}{cause}", text=notice.text, cause=cause)
+        if notice.quiet:
             return
-        now, summary = self._wall_clock(), happening.summary if self.has_processes else ""
+        now, summary = self._wall_clock(), notice.summary if self.has_processes else ""
         if any(told.text == summary and now - told.at < TOGETHER_S for told in self._reports):
             return
-        self._reported += happening.own
-        text = summary or happening.text
-        report = HappeningReport(self._reported, now, happening.kind, happening.node, text)
-        if happening.own:
+        self._reported += notice.own
+        text = summary or notice.text
+        report = NoticeReport(self._reported, now, notice.kind, notice.node, text)
+        if notice.own:
             self._reports.append(report)
         self._add(self.me, report)
 
-    def reports(self) -> tuple[HappeningReport, ...]:
+    def reports(self) -> tuple[NoticeReport, ...]:
         """Return what the other nodes cannot know by themselves."""
         since = self._wall_clock() - REPORTED_S
         return tuple(report for report in self._reports if report.at > since)
@@ -85,13 +85,11 @@ class Journal:
             if info.happened:
                 self._heard[info.name] = (info.boot, info.happened[-1].number)
 
-    def _add(self, reporter: str, report: HappeningReport) -> None:
+    def _add(self, reporter: str, report: NoticeReport) -> None:
         if self._repeats.is_repeat(reporter, report):
             return
-        told = HappeningJson(
-            timestamp(int(report.at * 1000)), report.node, report.kind, report.text
-        )
-        self.events.add_happening("happened", msgspec.json.encode(told), report.at)
+        told = NoticeJson(timestamp(int(report.at * 1000)), report.node, report.kind, report.text)
+        self.events.add_notice("happened", msgspec.json.encode(told), report.at)
 
 
 def follow_ring(

@@ -46,12 +46,12 @@ class CheckedBody:
         source: ByteSource,
         claims: Sequence[Claim],
         checksums: Mapping[str, Checksum] = {},
-        aside: Run | None = None,
+        in_thread: Run | None = None,
     ) -> None:
         """`checksums` are computed too, by algorithm. A claim that none of them serves must have an
-        algorithm of `hashlib`. `aside` runs long computations in another thread."""
+        algorithm of `hashlib`. `in_thread` runs long computations in another thread."""
         self.length = source.length
-        self._source, self._claims, self._aside = source, claims, aside
+        self._source, self._claims, self._in_thread = source, claims, in_thread
         self._running = dict(checksums)
         for claim in claims:
             if claim.algorithm not in self._running:
@@ -67,9 +67,9 @@ class CheckedBody:
         data = await self._source.read(size)
         if self._pending is not None:
             await self._wait_for_thread()
-        if self._aside is not None and len(data) >= LARGE_BYTES:
+        if self._in_thread is not None and len(data) >= LARGE_BYTES:
             # The caller works on this piece meanwhile.
-            self._pending = self._aside(lambda: self._update(data))
+            self._pending = self._in_thread(lambda: self._update(data))
         else:
             self._update(data)
         if len(data) < size:

@@ -15,7 +15,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.listings import WHOLE, ListingChecks
-from dynamo.sim.oracle.operations import name, terms
+from dynamo.sim.oracle.operations import n_r_w, name
 from dynamo.sim.oracle.quiescent import QuiescentChecks
 from dynamo.sim.world.history import Place, Write
 from dynamo.sim.world.schedule import START_S
@@ -106,7 +106,7 @@ class PendingHintChecks:
 
     def _met(self, write: Write, r: int) -> bool:
         """Return True if any R nodes include one of the W nodes that acknowledged the write."""
-        n, _, w = terms(write.bucket, self.rest.live.members, w=write.w)
+        n, _, w = n_r_w(write.bucket, self.rest.live.members, w=write.w)
         return r + w > n
 
     def _is_known_of(self, v: Write) -> bool:
@@ -136,7 +136,7 @@ class PendingHintChecks:
         nodes = [node for node in self.rest.world.running() if node not in away]
         began = self.rest.world.schedule.now
         for shown in self._ask(self._places(few)[:PLACES_MAX], nodes):
-            if shown.r != terms(shown.place[0], self.rest.live.members)[1]:
+            if shown.r != n_r_w(shown.place[0], self.rest.live.members)[1]:
                 continue
             lacking = self._lacking(
                 shown, partial(self._is_there, away=away, began=began, r=shown.r)
@@ -179,7 +179,7 @@ class PendingHintChecks:
     def _ask(self, places: Sequence[Place], nodes: Sequence[str]) -> list[Shown]:
         """Read and list the keys through each of the nodes. Requests that fail are left out."""
         live = self.rest.live
-        rs = {place: terms(place[0], live.members)[1] for place in places}
+        rs = {place: n_r_w(place[0], live.members)[1] for place in places}
         listings: list[tuple[str, str, int, dict[str, str] | None]] = []
         for bucket, r in sorted({(p[0], r) for p, own in rs.items() for r in (own, 1)}):
             for node in nodes:

@@ -23,7 +23,7 @@ from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, describe
 from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.oracle.operations import OperationChecks, name, terms
+from dynamo.sim.oracle.operations import OperationChecks, n_r_w, name
 from dynamo.sim.oracle.ownership_transfer import OwnershipTransferChecks
 from dynamo.sim.world.history import Write
 from dynamo.sim.world.world import World
@@ -212,7 +212,7 @@ class RingChecks:
         """
         if write.quorum not in (None, "strict") or BUCKETS[write.bucket].quorum != "strict":
             return
-        n, r, w = terms(write.bucket, len(self.latest.hosts), w=write.w)
+        n, r, w = n_r_w(write.bucket, len(self.latest.hosts), w=write.w)
         if self.latest.version and self.latest_at <= write.begun - MARGIN_S and r + w > n:
             self._have_it(write, set(holders), excused, self.rings()[:1])
         if not self.latest.second_members or self.adopted_at > write.begun - MARGIN_S:
@@ -227,7 +227,7 @@ class RingChecks:
         for _, row in self._registry.rows(write.place):
             for ring in rings:
                 owners = self._owners(ring, row)
-                _, _, w = terms(write.bucket, len(ring.hosts), w=write.w)
+                _, _, w = n_r_w(write.bucket, len(ring.hosts), w=write.w)
                 there = [owner for owner in owners if owner in have]
                 if owners and len(there) + excused < w:
                     self._broken(
@@ -246,7 +246,7 @@ class RingChecks:
         ring = self._ring(layout.members)
         for place, writes in self.live.history.at.items():
             if place[0] in BUCKETS and BUCKETS[place[0]].quorum == "strict":
-                n, r, w = terms(place[0], len(ring.hosts))
+                n, r, w = n_r_w(place[0], len(ring.hosts))
                 for v in causality.owed(writes):
                     if self._counts(v, r, w, n) and not v.replaced:
                         self._is_with(v, ring, r)

@@ -151,7 +151,7 @@ def test_the_log_has_a_line_of_all_processes_once_and_each_error() -> None:
     ]
 
 
-def test_the_log_has_a_happening_once_that_each_process_tells_with_its_own_details() -> None:
+def test_the_log_has_a_notice_once_that_each_process_tells_with_its_own_details() -> None:
     lines: list[str] = []
     relay = LogRelay(lambda event: lines.append(event["log_message"]), lambda: 0.0)
     for index, cause in enumerate((" (told by n2)", " (told by n4/2)")):

@@ -33,7 +33,7 @@ from dynamo.kernel.coordinator.requests import (
     WriteResult,
 )
 from dynamo.kernel.coordinator.writes import WriteCoordinator
-from dynamo.kernel.events import Happening
+from dynamo.kernel.events import Notice
 from dynamo.kernel.model.bucket import CLOSING, DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.record import make_draft
 from dynamo.kernel.wire import peer_messages
@@ -90,7 +90,7 @@ def test_creating_an_existing_bucket_fails_on_every_node() -> None:
 
 def test_people_hear_of_new_and_deleted_buckets_from_one_node() -> None:
     """The node that took the request tells them. A change of properties is not told."""
-    cluster, told = TestCluster(3), list[Happening]()
+    cluster, told = TestCluster(3), list[Notice]()
     for node in cluster.nodes.values():
         node.coordinator.buckets.tell = told.append
     create(cluster, "n1")

@@ -211,9 +211,9 @@ def test_a_bucket_change_is_not_begun_if_its_client_has_left(change: str) -> Non
         make(cluster, "n1")
     before = states(cluster)
     asked: Any = (
-        coordinator.delete_bucket("new", left=lambda: True)
+        coordinator.delete_bucket("new", client_left=lambda: True)
         if change == "delete"
-        else coordinator.put_bucket("new", BucketProperties(n=1), left=lambda: True)
+        else coordinator.put_bucket("new", BucketProperties(n=1), client_left=lambda: True)
     )
     with pytest.raises(BadRequest, match="nothing was changed") as caught:
         cluster.run(asked)

@@ -135,7 +135,7 @@ def test_a_write_is_not_made_if_its_client_has_left(
     ranking = cluster.ranking("k")
     cluster.put(ranking[1], "k", b"new")
     with pytest.raises(BadRequest, match="nothing was changed") as caught:
-        write(cluster, ranking[entry], body, left=lambda: True)
+        write(cluster, ranking[entry], body, client_left=lambda: True)
     assert caught.value.code == "client_left"
     cluster.pass_time(5)
     assert after_all(cluster) == [[b"new"]] * 3

@@ -173,7 +173,9 @@ def test_a_write_reaches_all_owners_though_its_client_disconnects() -> None:
         cluster.pass_time(0.1)
     for name in (a, b, c):
         assert cluster.nodes[name].owned("k").siblings(), name
-    assert node.grace.has_passed(node.grace.mark_moment()), "no work is in progress any more"
+    assert node.in_flight.has_passed(node.in_flight.mark_moment()), (
+        "no work is in progress any more"
+    )
 
 
 def test_a_failed_write_says_how_many_replicas_answered() -> None:

@@ -155,7 +155,7 @@ class Told:
     def copy_counts(self) -> frozenset[int]:
         return self.copies
 
-    def hindrance(self, name: str) -> str:
+    def blocker(self, name: str) -> str:
         return self.hindered.get(name, "")
 
     def ask_again(self, name: str) -> None:

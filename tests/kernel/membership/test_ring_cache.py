@@ -17,11 +17,11 @@ A, B = RingMember("a"), RingMember("b")
 def test_the_rings_of_a_layout_are_built_once_and_in_advance() -> None:
     jobs: list[tuple[Any, Deferred[Any]]] = []
 
-    def aside(job: Any) -> Deferred[Any]:
+    def in_thread(job: Any) -> Deferred[Any]:
         jobs.append((job, Deferred()))
         return jobs[-1][1]
 
-    rings = RingCache(Ring((), 8, 2), aside)
+    rings = RingCache(Ring((), 8, 2), in_thread)
     ready = Deferred.fromCoroutine(rings.prepare(Layout(1, 1, (A,), (A, B), True)))
     built = []
     for number in range(2):

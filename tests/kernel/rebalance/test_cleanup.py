@@ -418,13 +418,13 @@ def test_a_running_cleanup_step_prolongs_the_grace_period() -> None:
     cluster.end()
     count(cluster)
     node = leaver(cluster, moved(cluster))
-    mark = node.grace.mark_moment()
-    assert node.grace.has_passed(mark)
+    mark = node.in_flight.mark_moment()
+    assert node.in_flight.has_passed(mark)
     stepping = cluster.begin(node.cleanup.step())
-    later = node.grace.mark_moment()
-    assert not node.grace.has_passed(later)
+    later = node.in_flight.mark_moment()
+    assert not node.in_flight.has_passed(later)
     cluster.wait(stepping)
-    assert node.grace.has_passed(later)
+    assert node.in_flight.has_passed(later)
 
 
 def test_the_cleanup_works_in_batches_at_a_limited_rate(monkeypatch: pytest.MonkeyPatch) -> None:

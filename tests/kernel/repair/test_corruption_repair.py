@@ -9,7 +9,7 @@ import pytest
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
-from dynamo.kernel.events import Happening
+from dynamo.kernel.events import Notice
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair import corruption_repair
@@ -74,7 +74,7 @@ def test_a_read_of_a_corrupt_record_has_it_repaired() -> None:
 
 
 def test_people_hear_once_how_many_copies_were_repaired() -> None:
-    cluster, told = stored(), list[Happening]()
+    cluster, told = stored(), list[Notice]()
     cluster.put("n1", "j", b"x")
     cluster.pass_time(2)
     node = cluster.nodes["n1"]

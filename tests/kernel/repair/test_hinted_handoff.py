@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.events import Happening
+from dynamo.kernel.events import Notice
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair import hinted_handoff as handoff_module
 from dynamo.kernel.repair.hinted_handoff import LACKING_S
@@ -53,7 +53,7 @@ def test_all_missed_writes_are_delivered() -> None:
 
 def test_people_hear_when_a_member_has_all_that_it_missed() -> None:
     """A few hints for a member that had missed nothing when it came up are not worth a sentence."""
-    cluster, told = TestCluster(3), list[Happening]()
+    cluster, told = TestCluster(3), list[Notice]()
     hinted_handoff = cluster.nodes["n1"].hinted_handoff
     hinted_handoff.tell, hinted_handoff.seconds = told.append, cluster.clock.seconds
     away(cluster, "n3", 200)

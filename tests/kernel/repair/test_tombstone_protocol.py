@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.quorum.barriers import GracePeriods, KeyWatches, RequestFences
+from dynamo.kernel.quorum.barriers import KeyWatches, RequestFences, WorkInFlight
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from tests.kernel.model.test_record import REPLICAS, History, World
 from tests.support.examples import examples
@@ -138,7 +138,7 @@ class Letter:
 class Member:
     number: int
     holds: int
-    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     fences: RequestFences = attrs.field(factory=RequestFences)
     watches: KeyWatches = attrs.field(factory=KeyWatches)
     messages: int = 0
@@ -171,7 +171,7 @@ class Town:
         what = rng.randrange(9)
         if what == 0 and len(self.work) < 6:
             member = rng.choice(self.members)
-            self.work.append(Work(member.number, member.grace.enter(), 0))
+            self.work.append(Work(member.number, member.in_flight.enter(), 0))
         elif what == 1 and self.work:
             work = rng.choice(self.work)
             work.state = max(work.state, rng.choice(self.members).holds)
@@ -188,7 +188,7 @@ class Town:
             done = [work for work in self.work if not work.messages]
             for work in done[:1]:
                 self.work.remove(work)
-                self.members[work.at].grace.leave(work.since)
+                self.members[work.at].in_flight.leave(work.since)
         elif what == 6:
             self.members[rng.choice([2, 3])].holds = 0
         else:
@@ -227,12 +227,12 @@ class Town:
                 return
         fences = []
         for member in self.order() if "settle" in self.care else []:
-            mark = member.grace.mark_moment()
-            while not member.grace.has_passed(mark):
+            mark = member.in_flight.mark_moment()
+            while not member.in_flight.has_passed(mark):
                 yield
-            fence, mark = member.origin(), member.grace.mark_moment()
+            fence, mark = member.origin(), member.in_flight.mark_moment()
             yield
-            while not member.grace.has_passed(mark):
+            while not member.in_flight.has_passed(mark):
                 yield
             fences.append(fence)
         for member in self.order():

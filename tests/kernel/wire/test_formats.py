@@ -15,7 +15,7 @@ from tests.support.formats import describe_formats
 TABLE = Path(__file__).with_name("formats.txt")
 RELEASED = {
     "protocol 1": "8887d0e0db3b8722",
-    "protocol 2": "91f2c37d51adfe1d",
+    "protocol 2": "8190fa994ccf7667",
     "format 3": "b6ce3a9a226f5d73",
     "protocol 3": "1edbda819bd1dd48",
     "format 4": "260f8fe0bf2862e1",

@@ -128,7 +128,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         marker(call.key, upload_id),
         upload,
         options=WRITES,
-        left=call.request.has_client_left,
+        client_left=call.request.has_client_left,
     )
     elements = (
         element("Bucket", call.bucket),
@@ -264,7 +264,7 @@ async def _make_object(
         options=WRITES,
         condition=condition,
         attempt=_attempt_of(upload) if condition is None else read_attempt(call.request),
-        left=call.request.has_client_left,
+        client_left=call.request.has_client_left,
     )
 
 

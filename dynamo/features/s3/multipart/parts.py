@@ -69,7 +69,7 @@ async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number
     start, stop = _source_range(call, version.size)
     pieces = store.coordinator.stream(found, version, start, stop, from_key)
     source = StreamedBody(_while_client_stays(call, pieces), stop - start)
-    body = ObjectBody(source, SentDigests(), upload.algorithm, store.aside)
+    body = ObjectBody(source, SentDigests(), upload.algorithm, store.in_thread)
     part = Upload(body=body, key=key, describe=partial(body.describe, key))
     answer = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
     answer.headers.extend(source_headers(found))

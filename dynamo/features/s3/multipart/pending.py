@@ -100,7 +100,7 @@ async def store_for_upload(
             body,
             options=WRITES,
             attempt=attempt,
-            left=call.request.has_client_left,
+            client_left=call.request.has_client_left,
         )
         assert written.version is not None
         try:

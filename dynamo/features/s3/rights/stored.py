@@ -54,9 +54,9 @@ async def change_stored(
     attempt, version_id = read_attempt(call.request), found.version_id
     if attempt is not None and version_id and not call.version_id:
         coordinator, bucket = store.coordinator, found.bucket
-        terms = coordinator.terms(bucket, READS, "read")
+        quorum = coordinator.quorum_for(bucket, READS, "read")
         version_id = (
-            await coordinator.versions.changed_by(bucket.bucket_id, terms, call.key, attempt.write)
+            await coordinator.versions.changed_by(bucket.bucket_id, quorum, call.key, attempt.write)
             or version_id
         )
     try:
@@ -68,7 +68,7 @@ async def change_stored(
             options=WRITES,
             version_id=version_id,
             attempt=attempt,
-            left=call.request.has_client_left,
+            client_left=call.request.has_client_left,
         )
     except Replaced:  # An earlier try made this change, and a newer change has replaced it.
         return version_id

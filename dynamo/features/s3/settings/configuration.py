@@ -41,5 +41,5 @@ async def change_configuration(
         call.bucket,
         change,
         attempt=read_attempt(call.request),
-        left=call.request.has_client_left,
+        client_left=call.request.has_client_left,
     )

@@ -47,13 +47,13 @@ class FileContents:
     encryption: Encryption
 
     async def receive(
-        self, upload: Upload, bucket: Bucket, key: bytes, terms: QuorumOptions, write: bytes
+        self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write: bytes
     ) -> ReceivedBody:
         """Read the body of an upload, and bring its chunks to the replicas of `key`.
 
         `write` is the id of the write.
         """
-        body, targets = upload.body, partial(self.targets, bucket, key, terms)
+        body, targets = upload.body, partial(self.targets, bucket, key, quorum)
         if type(body) is StoredBody:
             return await self.bodies.share(body, upload, targets(), write)
         if type(body) is StagedBody:
@@ -62,14 +62,16 @@ class FileContents:
             upload = await self.encryption.protect(upload, bucket)
         return await self.bodies.receive(upload, targets, write)
 
-    def targets(self, bucket: Bucket, key: bytes, terms: QuorumOptions) -> ChunkTargets:
+    def targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
         """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
-        preference = self.preferences.preference_list(bucket.bucket_id, key, terms.n, terms.strict)
-        require_reachable(preference, terms.w)
-        return ChunkTargets(preference.names, preference.quorums(terms.w))
+        preference = self.preferences.preference_list(
+            bucket.bucket_id, key, quorum.n, quorum.strict
+        )
+        require_reachable(preference, quorum.w)
+        return ChunkTargets(preference.names, preference.quorums(quorum.w))
 
     def release_fallbacks(
-        self, received: ReceivedBody, bucket: Bucket, key: bytes, terms: QuorumOptions
+        self, received: ReceivedBody, bucket: Bucket, key: bytes, quorum: QuorumOptions
     ) -> None:
         """End the upload of a stored version on the nodes that do not own `key`.
 
@@ -78,7 +80,9 @@ class FileContents:
         """
         if not received.draft.chunks:
             return
-        preference = self.preferences.preference_list(bucket.bucket_id, key, terms.n, terms.strict)
+        preference = self.preferences.preference_list(
+            bucket.bucket_id, key, quorum.n, quorum.strict
+        )
         if others := [name for name in received.keepers if name not in preference.all_owners]:
             # The record may still be on its way to some of them.
             bodies = self.bodies

@@ -37,7 +37,7 @@ from dynamo.features.access.rules.entries import ADMIN
 from dynamo.features.mirrors.rules.mirrors import REMOTE_MARK
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.buckets.bucket_turns import BucketTurns, Derive
-from dynamo.kernel.coordinator.requests import Attempt, Defaults, require_client, stays
+from dynamo.kernel.coordinator.requests import Attempt, Defaults, never_leaves, require_client
 from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, tell_nobody
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import (
@@ -143,7 +143,7 @@ class BucketCoordinator:
         change: bool,
         edit: Callable[[BucketProperties], BucketProperties] | None = None,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> BucketClaimReply:
         """Create a bucket. If it exists and `change` is true, give it these properties.
 
@@ -151,13 +151,13 @@ class BucketCoordinator:
         instead. `edit` may refuse by an error.
 
         Raises `BucketExists` if the bucket exists and `change` is false. Raises `BadRequest` and
-        changes nothing if `left()` returns True, because the client has gone then. Raises
+        changes nothing if `client_left()` returns True, because the client has gone then. Raises
         `Replaced` if the client repeats the request, and the bucket was deleted since. Also raises
         `TooManyBuckets`, `SettingsFull` and `QuorumNotMet`.
         """
         until = self._deadline()
         while True:
-            known = await self._latest(name, until, left)
+            known = await self._latest(name, until, client_left)
             if (done := _earlier_stamp(known, attempt)) is not None:
                 if not known.is_there:
                     raise Replaced
@@ -167,7 +167,7 @@ class BucketCoordinator:
                     raise BucketExists(name)
                 with suppress(NoSuchBucket):
                     edit = edit or (lambda _: properties)
-                    changed = await self._change(known, edit, attempt, until, left)
+                    changed = await self._change(known, edit, attempt, until, client_left)
                     return BucketClaimReply(self.view.name, changed, False)
                 continue  # The bucket was deleted meanwhile.
             _require_generation(known)
@@ -196,7 +196,7 @@ class BucketCoordinator:
         edit: Callable[[BucketProperties], Mapping[str, str]],
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> Bucket:
         """Change documents of a bucket (`dynamo.kernel.model.documents`).
 
@@ -206,7 +206,7 @@ class BucketCoordinator:
         `BadRequest` if the client has gone.
         """
         until = self._deadline()
-        known = await self._latest(name, until, left)
+        known = await self._latest(name, until, client_left)
         if not known.is_there:
             raise NoSuchBucket(name)
         if _earlier_stamp(known, attempt) is not None:
@@ -226,7 +226,7 @@ class BucketCoordinator:
                 self._require_room(state, changed)
             return changed
 
-        return await self._take_turn(known, derive, until, left)
+        return await self._take_turn(known, derive, until, client_left)
 
     async def delete(
         self,
@@ -234,17 +234,17 @@ class BucketCoordinator:
         *,
         require: Callable[[Bucket], None] = lambda bucket: None,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> BucketClaimReply:
         """Delete the present generation of a bucket. A bucket created later is not affected.
 
-        `require` gets the latest state of the bucket, and may refuse by an error. `left()` returns
-        True once the client has gone. Raises `NoSuchBucket`, `QuorumNotMet`, and `BadRequest` if
-        the client has gone. Raises `Replaced` if the client repeats the request, and the bucket was
-        made again since.
+        `require` gets the latest state of the bucket, and may refuse by an error. `client_left()`
+        returns True once the client has gone. Raises `NoSuchBucket`, `QuorumNotMet`, and
+        `BadRequest` if the client has gone. Raises `Replaced` if the client repeats the request,
+        and the bucket was made again since.
         """
         until = self._deadline()
-        known = await self._latest(name, until, left)
+        known = await self._latest(name, until, client_left)
         if (done := _earlier_stamp(known, attempt)) is not None:
             if known.is_there:
                 raise Replaced
@@ -295,14 +295,14 @@ class BucketCoordinator:
     def _require_room(self, known: Bucket, wanted: Bucket) -> None:
         self.limits.require_room(self.buckets.by_id, self.buckets.sizes, known, wanted)
 
-    async def _latest(self, name: str, until: float, left: Callable[[], bool]) -> Bucket:
+    async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
         """Return the latest state of a bucket, provided that the client still waits.
 
         This process may have been stopped for a while with the request in its socket. The client
         may have given up since, and may never have meant to change this state.
         """
         known = await self.register.latest(name, until, asks_all=True)
-        require_client(left)
+        require_client(client_left)
         return known
 
     async def _answer_again(self, known: Bucket, done: int, until: float) -> BucketClaimReply:
@@ -320,7 +320,7 @@ class BucketCoordinator:
         edit: Callable[[BucketProperties], BucketProperties],
         attempt: Attempt | None,
         until: float,
-        left: Callable[[], bool],
+        client_left: Callable[[], bool],
     ) -> Bucket:
         """Change the properties of a bucket by `edit`. Its owner and its documents stay.
 
@@ -338,16 +338,16 @@ class BucketCoordinator:
             return _remember(changed, attempt, stamp)
 
         if not known.is_entry:
-            return await self._take_turn(known, derive, until, left)
+            return await self._take_turn(known, derive, until, client_left)
         # An entry is replaced as a whole, so the later of two changes may simply win.
         wanted = await derive(known, self._stamp(known))
         await self.register.publish(wanted, until)
         return wanted
 
     async def _take_turn(
-        self, known: Bucket, derive: Derive, until: float, left: Callable[[], bool]
+        self, known: Bucket, derive: Derive, until: float, client_left: Callable[[], bool]
     ) -> Bucket:
-        read = partial(self._latest, known.name, until, left)
+        read = partial(self._latest, known.name, until, client_left)
         return await self.turns.change(known, derive, until, read)
 
     async def _require_copies(self, known: Bucket, properties: BucketProperties) -> None:

@@ -20,7 +20,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.requests import Attempt, stays
+from dynamo.kernel.coordinator.requests import Attempt, never_leaves
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
@@ -47,12 +47,12 @@ class BucketClosing:
         require_empty: Callable[[], Awaitable[None]],
         *,
         attempt: Attempt | None = None,
-        left: Callable[[], bool] = stays,
+        client_left: Callable[[], bool] = never_leaves,
     ) -> BucketClaimReply:
         """Delete a bucket, unless `require_empty` raises an error because it has files.
 
-        `left()` returns True once the client has gone. Raises `NotReady` if another request deletes
-        the bucket as well, and the errors of `BucketCoordinator.delete`.
+        `client_left()` returns True once the client has gone. Raises `NotReady` if another request
+        deletes the bucket as well, and the errors of `BucketCoordinator.delete`.
         """
         try:
             await require_empty()
@@ -60,7 +60,7 @@ class BucketClosing:
             if attempt is None:
                 raise
             # An earlier try may have deleted the bucket, and gets the same answer.
-            return await self.buckets.delete(name, attempt=attempt, left=left)
+            return await self.buckets.delete(name, attempt=attempt, client_left=client_left)
         # The text of the document is the present time in milliseconds, plus a random number. So the
         # request recognizes its own document, and all members can tell how old it is.
         mine = str(self.buckets.wall_ms() + self.rng.randrange(1000))
@@ -77,15 +77,17 @@ class BucketClosing:
         def reopen(properties: BucketProperties) -> Mapping[str, str]:
             return {CLOSING: ""} if properties.document(CLOSING) == mine else {}
 
-        await self.buckets.change_documents(name, lambda _: {CLOSING: mine}, left=left)
+        await self.buckets.change_documents(
+            name, lambda _: {CLOSING: mine}, client_left=client_left
+        )
         try:
             await require_empty()
-            await self.buckets.change_documents(name, announce_deletion, left=left)
+            await self.buckets.change_documents(name, announce_deletion, client_left=client_left)
             return await self.buckets.delete(
                 name,
                 require=lambda known: require_closed(known.properties),
                 attempt=attempt,
-                left=left,
+                client_left=client_left,
             )
         except Exception:
             with suppress(DynamoError):

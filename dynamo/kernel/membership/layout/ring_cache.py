@@ -19,20 +19,20 @@ KEPT = 4
 class RingCache:
     """The rings by their members.
 
-    They have as many partitions and copies as `none`, an empty ring. `aside` runs a long
+    They have as many partitions and copies as `none`, an empty ring. `in_thread` runs a long
     computation, in another thread if the node has one.
     """
 
-    def __init__(self, none: Ring, aside: Run) -> None:
+    def __init__(self, none: Ring, in_thread: Run) -> None:
         self._none = none
-        self._aside = aside
+        self._in_thread = in_thread
         self._built: dict[tuple[RingMember, ...], Ring] = {}
 
     async def prepare(self, layout: Layout) -> None:
         """Build the rings of a layout, so that `get` returns them at once."""
         for members in filter(None, (layout.members, layout.second_members)):
             if members not in self._built:
-                self._keep(members, await self._aside(partial(self._build, members)))
+                self._keep(members, await self._in_thread(partial(self._build, members)))
 
     def get(self, members: tuple[RingMember, ...]) -> Ring:
         """Return the ring of these members. If it was not prepared, build it now."""

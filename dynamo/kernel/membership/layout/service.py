@@ -36,7 +36,7 @@ from dynamo.kernel.membership.layout.trackers import (
     TrackerHost,
     UpdateTrackers,
 )
-from dynamo.kernel.quorum.barriers import GracePeriods
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import (
     BIRTH_BITS,
     NONE,
@@ -137,21 +137,21 @@ class LayoutService:
         me: RingMember,
         none: Ring,
         layout_store: LayoutStore,
-        grace: GracePeriods,
+        in_flight: WorkInFlight,
         rng: Random,
         clock: IReactorTime,
         host: LayoutHost,
-        aside: Run,
+        in_thread: Run,
     ) -> None:
         self.me = me
         self._layout_store = layout_store
-        self._grace = grace
+        self._in_flight = in_flight
         self._rng = rng
         self._clock = clock
         self._host = host
         self.trackers = UpdateTrackers(me.name, host, self._standing)
         self._ballots = Proposer(me.name, host.replica, clock, self.trackers.is_running)
-        self.rings = RingCache(none, aside)
+        self.rings = RingCache(none, in_thread)
         self._birth, self._key = rng.getrandbits(BIRTH_BITS), rng.randbytes(32)
         """Random values for a cluster that this node may found: its birth and the key its members
         share."""
@@ -433,7 +433,7 @@ class LayoutService:
         self.layout = layout
         self.ring = self.rings.get(layout.members)
         self.second_ring = self.rings.get(layout.second_members) if layout.second_members else None
-        self._mark = self._grace.mark_moment()
+        self._mark = self._in_flight.mark_moment()
         log.debug(
             "This node uses layout {version} ({stage}). The members are {names}",
             version=layout.version,
@@ -485,7 +485,7 @@ class LayoutService:
         if (
             not self._layout_store.out
             and self.acked_version < layout.version
-            and self._grace.has_passed(self._mark)
+            and self._in_flight.has_passed(self._mark)
         ):
             self.acked_version = layout.version
         if self.min_layout < layout.version and self.trackers.is_acked_by_all(layout):

@@ -58,11 +58,11 @@ class TrackerHost(Protocol):
         """Return the different numbers of copies that buckets ask for. Empty if there is no
         bucket."""
 
-    def hindrance(self, name: str) -> str:
+    def blocker(self, name: str) -> str:
         """Return why a member that is up cannot follow a change of the ring, or ""."""
 
     def ask_again(self, name: str) -> None:
-        """Ask a member how it is, so that `hindrance` is up to date."""
+        """Ask a member how it is, so that `blocker` is up to date."""
 
 
 class UpdateTrackers:
@@ -126,7 +126,7 @@ class UpdateTrackers:
         if name == self._me:
             return True
         is_overdue = self._overdue == layout.version
-        return self.is_running(name) and not (is_overdue and self._known.hindrance(name))
+        return self.is_running(name) and not (is_overdue and self._known.blocker(name))
 
     def can_agree(self, layout: Layout) -> bool:
         """Return True if enough members are up to decide on a layout.
@@ -217,7 +217,7 @@ class UpdateTrackers:
                 f"{host} is down. Start it again. If it is gone for good, remove it, which loses "
                 f"the files that no other node has: `dynamo ring remove {quote(host)}`."
             )
-        return f"{name} is up, but {self._known.hindrance(name)}. `dynamo doctor` says what to do."
+        return f"{name} is up, but {self._known.blocker(name)}. `dynamo doctor` says what to do."
 
     def log_waiting(self, layout: Layout, now: float) -> None:
         """Log why a change does not go on, if the reason has lasted. Call it regularly, with the
@@ -277,7 +277,7 @@ class UpdateTrackers:
         there = self.is_awaited(layout, name)
         if layout.role(name) == "joining":
             # Nobody needs its data, so it would only take copies away if it cannot keep them.
-            there = there and not self._known.hindrance(name)
+            there = there and not self._known.blocker(name)
         uses, synced = self.acked_layout(name), self.synced_layout(name)
         return missing_step(layout, name, there=there, uses=uses, synced=synced)
 

@@ -60,7 +60,7 @@ class TransferReport(msgspec.Struct, frozen=True):
     why: str = ""
     """The reason why the node has to wait, or "" if it does not."""
 
-    hindrance: str = ""
+    blocker: str = msgspec.field(default="", name="hindrance")
     """The reason why the node cannot follow a change of the ring, or "" if it can."""
 
 

@@ -168,7 +168,7 @@ class FileChunks:
         self._run = run
         self._reserve_bytes = reserve_bytes
         self._temp = os.path.join(self._directory, "tmp")
-        self._aside = os.path.join(self._directory, "quarantine")
+        self._quarantine = os.path.join(self._directory, "quarantine")
         self._shelves = [
             _ChunkDirectory(os.path.join(self._directory, f"{number:02x}")) for number in range(256)
         ]
@@ -302,7 +302,7 @@ class FileChunks:
         except Corrupt:
             size = _size(path) or 0
             with suppress(OSError):  # Otherwise it stays until a good copy replaces it.
-                _move(path, self._aside)
+                _move(path, self._quarantine)
                 self._add(digest, -size)
             raise
 

@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, DynamoError, NoSuchBucket
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
-from dynamo.kernel.quorum.barriers import GracePeriods, KeyWatches
+from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -99,7 +99,7 @@ class RecordStore(RecordReader):
     watches: KeyWatches = attrs.field(factory=KeyWatches)
     """Keys with a tombstone that is about to be purged. It stays if the key is touched first."""
 
-    grace: GracePeriods = attrs.field(factory=GracePeriods)
+    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     """The work in progress that carries records."""
 
     uses: ChunkUses = attrs.field(factory=ChunkUses)
@@ -139,7 +139,7 @@ class RecordStore(RecordReader):
             self.chunks,
             self.preloader,
             self.watches,
-            self.grace,
+            self.in_flight,
             lambda bucket_id: bucket_id in self.deleted_buckets,
         )
 

@@ -6,7 +6,7 @@ Other writes have their turn between two of these jobs.
 A record with many chunks is therefore stored some time after it has arrived. What has to be true
 until then:
 
-- The work counts as in progress for `GracePeriods`, and its key as touched when it ends. Otherwise
+- The work counts as in progress for `WorkInFlight`, and its key as touched when it ends. Otherwise
   the tombstone of the file could be purged meanwhile, and an old version would come back.
 - If a node sends the same record again, the second one waits for the first and finds it stored.
 """
@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.kernel.model.record import Record, Version
-from dynamo.kernel.quorum.barriers import GracePeriods, KeyWatches
+from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -56,7 +56,7 @@ class ReferenceJobs:
     chunks: Chunks
     preloader: Preloader
     watches: KeyWatches
-    grace: GracePeriods
+    in_flight: WorkInFlight
     is_deleted: Callable[[bytes], bool]
     """Returns True for the id of a deleted bucket, which takes no new versions."""
 
@@ -96,7 +96,7 @@ class ReferenceJobs:
     async def _store(
         self, place: Place, read: Callable[[], tuple[ChunkLists, list[list[bytes]]]], work: Work[T]
     ) -> T:
-        since, turn = self.grace.enter(), self._storing.setdefault(place, DeferredLock())
+        since, turn = self.in_flight.enter(), self._storing.setdefault(place, DeferredLock())
         await turn.acquire()
         try:
             lists, groups = await self.preloader.call(read)
@@ -108,7 +108,7 @@ class ReferenceJobs:
             turn.release()
             if not turn.locked and self._storing.get(place) is turn:
                 del self._storing[place]
-            self.grace.leave(since)
+            self.in_flight.leave(since)
 
     def _read(
         self, place: Place, came: Sequence[Version], tables: Sequence[str], latest: bool
