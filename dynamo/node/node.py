@@ -92,6 +92,7 @@ from dynamo.node.data_directory import check_directory, notice_copy
 from dynamo.node.deliveries import build_deliveries
 from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.parts import NodeParts
+from dynamo.node.self_check import SelfCheck, build_processes
 from dynamo.node.shared_limits import OPEN_FILES, SharedLimits
 from dynamo.node.upkeep import build_upkeep
 from dynamo.node.wiring import (
@@ -108,7 +109,6 @@ from dynamo.ops.events.journal import Journal, follow_ring
 from dynamo.ops.metrics.counters import Gauge, Metrics
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.rules.snapshot import CertificateUse
-from dynamo.ops.problems.self_check import SelfCheck, build_processes
 from dynamo.ops.room.store import RoomStore
 from dynamo.ops.room.watch import RoomWatch
 from dynamo.runtime.pause_detector import PauseDetector

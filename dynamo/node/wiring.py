@@ -59,6 +59,7 @@ from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.log import LogFile
 from dynamo.node.greeting import warnings
 from dynamo.node.parts import NodeParts
+from dynamo.node.self_check import SelfCheck
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.cluster.operator_api import OperatorApi
@@ -71,7 +72,6 @@ from dynamo.ops.events.journal import Journal
 from dynamo.ops.metrics.counters import Metrics
 from dynamo.ops.metrics.gauges import status
 from dynamo.ops.problems.api import ProblemsApi
-from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.rest.forms_api import FormsApi
 from dynamo.rest.objects_api import ObjectsApi
 from dynamo.rest.openapi_api import OpenApi

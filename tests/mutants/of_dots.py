@@ -155,6 +155,12 @@ MUTANTS = (
         "write-of-a-client-that-left",
         "A node that was paused carries out writes whose clients have already given up.",
         ("I1", "I3"),
-        (Edit("dynamo.kernel.coordinator.requests:require_client", "if client_left():", "if False:"),),
+        (
+            Edit(
+                "dynamo.kernel.coordinator.requests:require_client",
+                "if client_left():",
+                "if False:",
+            ),
+        ),
     ),
 )

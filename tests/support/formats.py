@@ -16,6 +16,8 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
 PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
+WITHIN_A_HOST = "dynamo.features.multicore.passing.link"
+"""Its messages go only between processes of one release."""
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT", "UNSIGNED_FORMAT"),
     "gossip_codec": ("dynamo.kernel.gossip.codec", "VERSION"),
@@ -32,7 +34,7 @@ def encoded_structs() -> list[type[msgspec.Struct]]:
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             for value in vars(import_module(module.name)).values():
                 is_struct = isinstance(value, type) and issubclass(value, msgspec.Struct)
-                if is_struct and value.__module__ == module.name:
+                if is_struct and value.__module__ == module.name != WITHIN_A_HOST:
                     found |= {value} if value.__struct_config__.array_like else set()
     return sorted(found - {PeerRequest, PeerReply}, key=lambda struct: struct.__name__)
 
