@@ -17,7 +17,7 @@ import sys
 from dynamo.cli.root import root
 from dynamo.cli.verbs import status
 heavy = {"twisted", "rich", "blake3", "msgspec", "yaml", "lmdb"} & set(sys.modules)
-light = ("dynamo.cli", "dynamo.client", "dynamo.text")
+light = ("dynamo.cli", "dynamo.client", "dynamo.text", "dynamo.features")
 others = {m for m in sys.modules if m.startswith("dynamo.") and not m.startswith(light)}
 sys.exit(" ".join(heavy | others) or None)
 """
