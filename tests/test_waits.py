@@ -1,4 +1,4 @@
-"""Tests that no tasks wait for each other in a circle, and that `docs/WAITS.md` is true."""
+"""Tests that no tasks wait for each other in a circle, and that the page of waits is true."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = (Path(__file__).parent.parent / "docs" / "WAITS.md").read_text()
+PAGE = (Path(__file__).parent.parent / "docs/internals/kernel/waits.md").read_text()
 
 
 def rows(heading: str) -> list[list[str]]:

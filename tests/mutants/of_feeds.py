@@ -1,4 +1,4 @@
-"""Mutants of the feed of changes: each leaves out one rule of docs/internals/feed.md.
+"""Mutants of the feed of changes: each leaves out one rule of docs/internals/features/feed.md.
 
 Each names the test of `tests.features.feed.test_feed` whose situation needs the rule.
 """

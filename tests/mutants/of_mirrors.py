@@ -1,4 +1,4 @@
-"""Mutants of mirrors: each leaves out one rule of docs/internals/mirrors.md.
+"""Mutants of mirrors: each leaves out one rule of docs/internals/features/mirrors.md.
 
 `tests.sim.test_mirrors` has a seed of `dynamo.sim.mirrors` that finds each.
 """

@@ -2,7 +2,7 @@
 
 A page takes two rounds. The members first name the files that have changed behind the reader's
 position. Then their owners tell the state of these files (`dynamo.features.feed.looking`). No node
-remembers anything of a reader. docs/internals/feed.md explains why no change is missed.
+remembers anything of a reader. docs/internals/features/feed.md explains why no change is missed.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Mirrors: continuous copies of buckets in other S3 stores (docs/internals/mirrors.md)."""
+"""Mirrors: continuous copies of buckets in other S3 stores (docs/internals/features/mirrors.md)."""

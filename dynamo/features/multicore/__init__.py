@@ -2,5 +2,5 @@
 
 `supervisor` starts the processes and keeps them running. `member` is the program that they run.
 `messages` has what the two sides say to each other. A node with one process uses none of this.
-docs/internals/hosts.md explains how the parts work together.
+docs/internals/features/multicore.md explains how the parts work together.
 """

@@ -12,9 +12,9 @@ every member, and each only after all have answered the one before:
    since the check?
 4. `TombstonePurge`: delete the tombstone.
 
-docs/internals/tombstones.md explains why that is enough. While the ring changes, the first three
-requests fail, because it is not settled who the members are. They also name the layout that they
-belong to, so a change between two of them ends the attempt.
+docs/internals/kernel/tombstones.md explains why that is enough. While the ring changes, the first
+three requests fail, because it is not settled who the members are. They also name the layout that
+they belong to, so a change between two of them ends the attempt.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The rules of the feed of changes. docs/internals/feed.md explains them."""
+"""The rules of the feed of changes. docs/internals/features/feed.md explains them."""

@@ -4,7 +4,7 @@ A copy may go if this side has had its original, and has replaced or deleted tha
 of copies lack this proof. The original of a *lost* one was here, but this side no longer knows it,
 as after it was put back from snapshots. A *foreign* one was stored there by somebody else.
 
-docs/internals/mirrors.md explains how both are recognized.
+docs/internals/features/mirrors.md explains how both are recognized.
 """
 
 from __future__ import annotations

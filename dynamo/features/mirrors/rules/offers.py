@@ -5,7 +5,7 @@ and the version's id that it has at home. The receiver takes an offer only if it
 it holds, and stores it under that same stamp. So all clusters choose the same winner, in whatever
 order offers arrive, and an offer that comes twice or comes back changes nothing.
 
-docs/internals/mirrors.md explains why this ends, and what could go wrong.
+docs/internals/features/mirrors.md explains why this ends, and what could go wrong.
 """
 
 from __future__ import annotations
