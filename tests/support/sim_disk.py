@@ -73,9 +73,6 @@ class WaitingEngine:
     def give_back(self, table: str, key: bytes) -> None:
         self.disk.engine.give_back(table, key)
 
-    def read_ahead(self, table: str, start: bytes) -> None:
-        self.disk.engine.read_ahead(table, start)
-
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return self.disk.engine.has_loaded(table, key, size)
 

@@ -161,9 +161,6 @@ class EverythingInMemory:
     def give_back(self, table: str, key: bytes) -> None:
         """Do nothing."""
 
-    def read_ahead(self, table: str, start: bytes) -> None:
-        """Do nothing."""
-
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         """Return True if another thread has read the value."""
         return (table, key) in self._loaded

@@ -14,7 +14,6 @@ from dynamo.errors import NoSuchFile, NotReady, Overloaded, StorageFault
 from dynamo.kernel.storage.disk.engine import Job, Transaction
 from dynamo.kernel.storage.disk.group_commit import (
     GATHER_EACH_S,
-    GATHER_JOBS,
     GATHER_MAX_S,
     GroupCommitter,
 )
@@ -345,23 +344,6 @@ def test_after_a_large_commit_the_next_one_waits_for_more_jobs() -> None:
     clock.advance(3 * GATHER_EACH_S)
     bench.steps.step()
     assert bench.engine.batches == [3, 2]
-
-
-@pytest.mark.parametrize("coming", [4, 2 * GATHER_JOBS])
-def test_a_small_commit_waits_while_each_turn_brings_a_job(coming: int) -> None:
-    turn: list[Callable[[], None]] = []
-    bench = Bench(call_soon=turn.append, call_later=lambda _, call: turn.append(call))
-    bench.submit(0, writes=2)
-    turn.pop()()
-    bench.steps.step()
-    for number in range(coming + 1):
-        if bench.steps.waiting:
-            break
-        if number < coming:
-            bench.submit(number)
-        turn.pop()()
-    bench.steps.step()
-    assert bench.engine.batches == [1, min(coming, GATHER_JOBS)]
 
 
 def test_a_job_with_many_writes_makes_the_next_commit_wait_longer() -> None:

@@ -140,10 +140,6 @@ class Engine(Protocol):
         Any thread may call this.
         """
 
-    def read_ahead(self, table: str, start: bytes) -> None:
-        """Begin to read the rows from `start` on in one go. Any thread may call this before it
-        scans many rows."""
-
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         """Return True if a value of `size` bytes was read by `load` and is still in memory.
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -31,9 +30,6 @@ because a commit costs far more than a write in it. A single writer does not wai
 
 GATHER_MAX_S = 0.005
 """The longest such wait, in seconds."""
-
-GATHER_JOBS = 20
-"""After that wait, a commit with fewer jobs waits on while each turn of the reactor adds one."""
 
 CallLater = Callable[[float, Callable[[], None]], object]
 """Calls a function after so many seconds."""
@@ -206,10 +202,7 @@ class GroupCommitter:
         if self._on_commit is not None:
             self._on_commit(len(answers))
 
-    def _gathered(self, jobs_before: int = 0) -> None:
-        if self._call_soon is not None and jobs_before < len(self._queue) < GATHER_JOBS:
-            self._call_soon(partial(self._gathered, len(self._queue)))
-            return
+    def _gathered(self) -> None:
         self._gathering = False
         self._pump()
 

@@ -166,15 +166,6 @@ class LmdbEngine:
         if cursor is not None and cursor.key() == key:
             give_back(cursor.value())
 
-    def read_ahead(self, table: str, start: bytes) -> None:
-        """Ask the system for the pages behind the one with the first row.
-
-        Neighbours are often written in one commit, and then their pages lie side by side.
-        """
-        cursor = self._cursor_at(table, start)
-        if cursor is not None:
-            self._pages.read_ahead(cursor.key())
-
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         """Return True if a value of `size` bytes was read by `load` and is still in memory."""
         return self._loaded.has(key, size)

@@ -15,7 +15,6 @@ The layout of the file is that of `MDB_page`, `MDB_node` and `MDB_db` in LMDB's 
 
 from __future__ import annotations
 
-import ctypes
 import mmap
 import os
 import struct
@@ -24,14 +23,10 @@ from bisect import bisect_right
 from contextlib import suppress
 
 from dynamo.kernel.storage.disk.engine import TouchedPages
-from dynamo.kernel.storage.disk.loaded_values import page_of
 from dynamo.kernel.storage.disk.quick_reads import CAN_READ_AT_ONCE, read_at_once
 
 PAGE_BYTES = mmap.PAGESIZE
 """The size of the system's pages, which LMDB also uses for a new file."""
-
-AHEAD_BYTES = 64 * 1024
-"""The bytes that are read ahead in one go."""
 
 PAGE_HEAD = 16
 """Bytes at the start of each page. The offsets of its nodes follow, with 2 bytes each."""
@@ -132,15 +127,6 @@ class LmdbPages:
             return 0
         self._read_behind(number * PAGE_BYTES, size)
         return number + (size - 1) // PAGE_BYTES
-
-    def read_ahead(self, key: memoryview) -> None:
-        """Let the system read the pages after the one with this row key, without waiting for it.
-
-        The key must be in LMDB's map, and must have been read just now.
-        """
-        # Each page of the index begins with its number.
-        number = ctypes.c_size_t.from_address(page_of(key)).value
-        self._read_behind(number * PAGE_BYTES, AHEAD_BYTES)
 
     def _read_behind(self, at: int, size: int) -> None:
         """Let the system read this part of the file, without waiting for it."""

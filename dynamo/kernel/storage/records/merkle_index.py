@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.kernel.merkle import HASH_BYTES, TreeShape, update_leaf
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.records import key_index
-from dynamo.kernel.storage.records.key_index import PLACES, IndexChange, IndexEntry
+from dynamo.kernel.storage.records.key_index import IndexChange, IndexEntry
 from dynamo.runtime.worker_threads import Run
 
 COUNT_ROWS = 500
@@ -137,7 +137,6 @@ class MerkleIndex:
             return succeed(True)
 
         def read() -> Counted:
-            engine.read_ahead(PLACES, start)
             found: list[tuple[bytes, IndexEntry]] = []
             for where, entry in key_index.walk_rows(engine.view(), start):
                 if len(found) >= COUNT_ROWS:
