@@ -98,15 +98,6 @@ class Replica(Protocol):
         fails, the Deferred fails with `PeerUnreachable` or `PeerBroke`.
         """
 
-    def call_when_sent(
-        self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
-    ) -> Deferred[PeerReply]:
-        """Do the same as `call` with the request of type `kind` that `make()` returns.
-
-        `make` is called when the request leaves, and not at all if it never does. Until then, the
-        caller can still add to the request.
-        """
-
     def read_chunk(self, digest: bytes) -> Deferred[bytes]:
         """Return the verified bytes of a chunk.
 

@@ -62,8 +62,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.writes:WriteCoordinator._raise_stamp",
-                "if audience is None:",
-                "if True:",
+                "preference.owners, asked,",
+                "(asked,), asked,",
             ),
         ),
     ),

@@ -77,7 +77,7 @@ MUTANTS = (
         "A late try takes a stamp above the write that has replaced its retry.",
         "I24",
         lambda: retries.test_a_try_learns_of_another_that_its_node_has_missed("latest", True),
-        Edit(f"{WRITER}._raise_stamp", "if knows_write:", "if False:"),
+        Edit(f"{WRITER}._raise_stamp", "if found.knows_write:", "if False:"),
     ),
     _without(
         "version-for-each-retry",

@@ -100,11 +100,6 @@ class FarPeer:
 
         return self._carry(op, do).addCallback(decoded)
 
-    def call_when_sent(
-        self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
-    ) -> Deferred[PeerReply]:
-        return self.call(make())
-
     def read_chunk(self, digest: bytes) -> Deferred[bytes]:
         def do(there: TestNode) -> Deferred[bytes]:
             return there.local.read_chunk(digest)

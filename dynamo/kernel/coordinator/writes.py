@@ -48,7 +48,7 @@ from dynamo.kernel.coordinator.requests import (
     require_client,
     require_reachable,
 )
-from dynamo.kernel.coordinator.stamp_inquiries import StampInquiries, find_audience
+from dynamo.kernel.coordinator.stamps import read_stamps
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts
@@ -93,15 +93,12 @@ class WriteCoordinator:
     """A function that returns True for the id of a bucket whose feed somebody reads."""
     retries: ClientRetries = attrs.field(init=False)
     _lateness: TimeoutQueue = attrs.field(init=False)
-    _stamps: StampInquiries = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
     """Time at which the node last took a new actor name because too many dots were open."""
 
     def __attrs_post_init__(self) -> None:
         self._lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
         self.retries = ClientRetries(self.replication, self.reader, self._lateness)
-        committer = self.replication.records.committer
-        self._stamps = StampInquiries(self.replication.view, committer, self.clock, self._lateness)
 
     @property
     def clock(self) -> IReactorTime:
@@ -391,16 +388,13 @@ class WriteCoordinator:
         quorum = order.quorum
         if order.context and not quorum.strict:
             stamp = max(stamp, await self._stamp_of_seen(order, preference) + 1)
-        audience = find_audience(preference.owners, asked, quorum.strict, quorum.timeout)
-        if audience is None:
-            return stamp
-        is_stored_here = asked == self.replication.view.name
-        ask = self._stamps.ask_between_commits if is_stored_here else self._stamps.ask
         write = b"" if order.attempt is None else order.write
-        highest, knows_write = await ask(audience, (order.bucket_id, order.key, write))
-        if knows_write:
+        question = peer_messages.StampRead(order.bucket_id, order.key, write)
+        view = self.replication.view
+        found = await read_stamps(view, question, preference.owners, asked, quorum, self._lateness)
+        if found.knows_write:
             raise OtherTryStored
-        return max(stamp, highest + 1)
+        return max(stamp, found.stamp + 1)
 
     async def _stamp_of_seen(self, order: WriteOrder, preference: PreferenceList) -> int:
         """Return a stamp that is at least that of the version which the client has read.

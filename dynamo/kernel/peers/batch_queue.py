@@ -51,9 +51,6 @@ GATHER_OPS = 20
 """A batch that gathers waits while each turn of the reactor adds a request, until it has so many.
 To send it costs both nodes as much as dozens of reads in it."""
 
-Request = PeerRequest | Callable[[], PeerRequest]
-"""A request, or a function that makes it when its batch leaves."""
-
 Replies = Sequence[PeerReply]
 Send = Callable[[Sequence[PeerRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
 Batch = dict[Deferred[PeerReply], PeerRequest]
@@ -95,13 +92,13 @@ class BatchQueue:
         self._sent_at = 0.0
         """Time when the last batch was sent."""
         self._flushing = False
-        self._queue: deque[tuple[Request, Deferred[PeerReply], int]] = deque()
+        self._queue: deque[tuple[PeerRequest, Deferred[PeerReply], int]] = deque()
         self._queued_bytes = 0
         self._gave_up = 0
         """Requests that callers cancelled since the queue was last cleared of them."""
         self._under_way: dict[Deferred[Replies], Batch] = {}
 
-    def call(self, op: Request) -> Deferred[PeerReply]:
+    def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         """Queue one request. The Deferred fires with its reply.
 
         Fails with the error that the peer reported, with a `PeerFault`, or with `Overloaded` if the
@@ -124,7 +121,7 @@ class BatchQueue:
             if not done.called:
                 done.errback(Failure(error))
 
-    def _put(self, op: Request, done: Deferred[PeerReply]) -> None:
+    def _put(self, op: PeerRequest, done: Deferred[PeerReply]) -> None:
         size = weight(op)
         self._queue.append((op, done, size))
         self._filled.add(self)
@@ -189,7 +186,7 @@ class BatchQueue:
             self._queue.popleft()
             self._queued_bytes -= each
             if not done.called:  # It is called if the caller cancelled while the request waited.
-                batch[done] = op if isinstance(op, PeerRequest) else op()
+                batch[done] = op
                 size += each
                 if each > ALONE_BYTES:
                     break
@@ -246,7 +243,7 @@ class BatchQueue:
                 done.errback(Failure(decode_error(self.peer, reply)))
 
 
-def weight(op: Request) -> int:
+def weight(op: PeerRequest) -> int:
     """Return about how many bytes a request has on the wire. Only writes carry much data."""
     if type(op) is Merge:
         return 100 + len(op.key) + size_of(op.record)

@@ -84,7 +84,7 @@ class LocalReplica:
             peer_messages.ChunksVerify: self._chunks_verify,
             peer_messages.ChunksDiscard: self._chunks_discard,
             peer_messages.Inspect: self._inspect_loaded,
-            peer_messages.StampRead: self._stamps_loaded,
+            peer_messages.StampRead: self._stamp_loaded,
         }
 
     @property
@@ -93,11 +93,6 @@ class LocalReplica:
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         return maybeDeferred(self.handlers.get(type(op), _refuse), op)
-
-    def call_when_sent(
-        self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
-    ) -> Deferred[PeerReply]:
-        return self.call(make())
 
     def answer(self, ops: Sequence[PeerRequest]) -> Deferred[list[PeerReply]]:
         """Answer a peer's batch. Fire with one reply for each request, in the same order.
@@ -205,30 +200,17 @@ class LocalReplica:
         awaits = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
         return peer_messages.ReadReply(record, awaits)
 
-    def _stamps_loaded(self, op: peer_messages.StampRead) -> PeerReply | Deferred[PeerReply]:
-        wanted = [(op.bucket_id, op.key)] + [(bucket_id, key) for bucket_id, key, _ in op.others]
-        return self._records.when_loaded(wanted, partial(self._stamps, op))
+    def _stamp_loaded(self, op: peer_messages.StampRead) -> PeerReply | Deferred[PeerReply]:
+        return self._records.when_loaded([(op.bucket_id, op.key)], partial(self._stamp, op))
 
-    def _stamps(self, op: peer_messages.StampRead) -> PeerReply:
-        if not op.others:
-            return peer_messages.StampReply(*self._stamp(op.bucket_id, op.key, op.write))
-        answers = []
-        for question in ((op.bucket_id, op.key, op.write), *op.others):
-            try:
-                answers.append(self._stamp(*question))
-            except DynamoError:  # The peer asks again for this key alone, and then gets the error.
-                answers.append((peer_messages.STAMP_UNKNOWN, False))
-        return peer_messages.StampReply(*answers[0], tuple(answers[1:]))
-
-    def _stamp(self, bucket_id: bytes, key: bytes, write: bytes) -> peer_messages.StampAnswer:
-        """Return the highest stamp of a key, and True if the write is known."""
-        record, is_lost = self._records.read_replaced(bucket_id, key, whole=False)
+    def _stamp(self, op: peer_messages.StampRead) -> PeerReply:
+        record, is_lost = self._records.read_replaced(op.bucket_id, op.key, whole=False)
         # The stamp of a lost version is not known, but it is at most the highest that this node
         # has given or seen.
         stamp = self._last_stamp() if is_lost else 0
         for version in record.versions:
             stamp = max(stamp, version.stamp)
-        return stamp, bool(write) and record.has_write(write)
+        return peer_messages.StampReply(stamp, bool(op.write) and record.has_write(op.write))
 
     def _merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
         latest = self._keeps_latest(op)

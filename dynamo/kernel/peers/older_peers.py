@@ -69,7 +69,7 @@ def call_older(
 
 
 def _stamp_reply(reply: PeerReply, write: bytes) -> PeerReply:
-    """Answer for the first key of a `StampRead`. The sender then asks for each other key alone."""
+    """Answer a `StampRead` from the record that the peer has sent."""
     assert isinstance(reply, ReadReply)
     stamp = max((version.stamp for version in reply.record.versions), default=0)
     return StampReply(stamp, bool(write) and reply.record.has_write(write))

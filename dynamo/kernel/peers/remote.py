@@ -127,14 +127,6 @@ class RemoteReplica:
         name = QUEUES[kind]
         return (self._queues.get(name) or self._add_queue(name)).call(op)
 
-    def call_when_sent(
-        self, kind: type[PeerRequest], make: Callable[[], PeerRequest]
-    ) -> Deferred[PeerReply]:
-        if kind in SINCE and self._is_before(SINCE[kind]):
-            return self.call(make())
-        name = QUEUES[kind]
-        return (self._queues.get(name) or self._add_queue(name)).call(make)
-
     def _is_before(self, version: int) -> bool:
         """Return True if the peer is known to speak only versions before this one."""
         return self._protocol is not None and 0 < self._protocol.version_of(self.name) < version

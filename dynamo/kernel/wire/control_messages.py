@@ -163,13 +163,6 @@ class Reserve(PeerRequest, frozen=True, array_like=True, tag=3):
     latest: bool = False
 
 
-StampQuestion = tuple[bytes, bytes, bytes]
-"""The first three fields of a `StampRead`."""
-
-StampAnswer = tuple[int, bool]
-"""The first two fields of a `StampReply`."""
-
-
 class StampRead(PeerRequest, frozen=True, array_like=True, tag=17):
     """Ask for the highest stamp of a key.
 
@@ -181,8 +174,8 @@ class StampRead(PeerRequest, frozen=True, array_like=True, tag=17):
     write: bytes = b""
     """Id of a write that the client may repeat, else empty."""
 
-    others: tuple[StampQuestion, ...] = ()
-    """The same question for further keys."""
+    others: tuple[tuple[bytes, bytes, bytes], ...] = ()
+    """Further keys, which only earlier releases send. They ask again for those without answer."""
 
 
 class ReserveReply(PeerReply, frozen=True, array_like=True, tag=3):
@@ -206,9 +199,5 @@ class StampReply(PeerReply, frozen=True, array_like=True, tag=17):
     knows_write: bool = False
     """True if another try of the write is stored here, or was replaced."""
 
-    others: tuple[StampAnswer, ...] = ()
-    """The answers for further keys. Earlier releases send none."""
-
-
-STAMP_UNKNOWN = -1
-"""The stamp of a key that cannot be read, if the question was for several keys."""
+    others: tuple[tuple[int, bool], ...] = ()
+    """The answers for further keys, which only earlier releases send."""

@@ -42,7 +42,6 @@ from dynamo.features.multicore.messages import HostAnswer, HostQuestion
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import STAMP_UNKNOWN as STAMP_UNKNOWN
 from dynamo.kernel.wire.control_messages import (
     LayoutAccept,
     LayoutLearn,
@@ -60,8 +59,6 @@ from dynamo.kernel.wire.control_messages import PeerReply as PeerReply
 from dynamo.kernel.wire.control_messages import PeerRequest as PeerRequest
 from dynamo.kernel.wire.control_messages import Reserve as Reserve
 from dynamo.kernel.wire.control_messages import ReserveReply as ReserveReply
-from dynamo.kernel.wire.control_messages import StampAnswer as StampAnswer
-from dynamo.kernel.wire.control_messages import StampQuestion as StampQuestion
 from dynamo.kernel.wire.control_messages import StampRead as StampRead
 from dynamo.kernel.wire.control_messages import StampReply as StampReply
 

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady, Overloaded
@@ -87,7 +87,6 @@ class GroupCommitter:
         self._closing = False
         self._closed = False
         self._close_waiters: list[Deferred[None]] = []
-        self._pausing: list[Deferred[None]] = []
 
     def __len__(self) -> int:
         """Return the number of jobs that wait for the next commit."""
@@ -128,18 +127,6 @@ class GroupCommitter:
             self._soon = True
             self._call_soon(self._pump)
         return answer
-
-    def pause(self) -> Deferred[None]:
-        """Return a Deferred that fires between two commits, or at once if none is running.
-
-        Coordinators that must ask other nodes before they submit a job wait for it. They then ask
-        at the same time, and their jobs share a commit.
-        """
-        if not self._committing:
-            return succeed(None)
-        waiter: Deferred[None] = Deferred()
-        self._pausing.append(waiter)
-        return waiter
 
     def close(self) -> Deferred[None]:
         """Accept no more jobs, commit those that wait, and close the engine."""
@@ -193,9 +180,6 @@ class GroupCommitter:
             self._gathering = True
             wait = min(GATHER_EACH_S * writes, GATHER_MAX_S)
             self._call_later(wait, self._gathered)
-        pausing, self._pausing = self._pausing, []
-        for waiter in pausing:
-            waiter.callback(None)
         # Start the next commit before the answers go out, so that the disk is busy meanwhile.
         self._pump()
         self._deliver()

@@ -1,0 +1,81 @@
+"""A write in a bucket that keeps the latest version asks most owners for their highest stamp."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from dynamo.errors import PeerUnreachable, QuorumNotMet
+from dynamo.kernel.coordinator.stamps import read_stamps
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
+from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.wire.peer_messages import PeerReply, StampRead, StampReply
+from tests.support.cluster import TestCluster
+
+
+class Question:
+    """The question of the node `entry`. The owners answer only when the test says so."""
+
+    def __init__(
+        self, entry: str, owners: tuple[str, ...] = ("n3", "n1", "n2"), *, strict: bool = False
+    ) -> None:
+        self.clock = Clock()
+        self.asked: dict[str, Deferred[PeerReply]] = {}
+        self.heard: list[Any] = []
+        view: Any = SimpleNamespace(is_healthy=lambda name: True, replica=self._replica)
+        quorum: Any = SimpleNamespace(strict=strict, timeout=10.0)
+        lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
+        reading = read_stamps(view, StampRead(b"bucket", b"key"), owners, entry, quorum, lateness)
+        Deferred.fromCoroutine(reading).addErrback(lambda f: f.type).addCallback(self.heard.append)
+
+    def _replica(self, name: str) -> Any:
+        return SimpleNamespace(
+            is_batching=False, call=lambda op: self.asked.setdefault(name, Deferred())
+        )
+
+
+def test_most_owners_have_to_tell_their_stamps() -> None:
+    """Each node begins with another one, so that all get the same share of the questions."""
+    asked = [list(Question(entry).asked) for entry in ("n1", "n2", "n3", "n4")]
+    assert asked == [["n2"], ["n3"], ["n1"], ["n1", "n2"]]
+    alone = Question("n1", ("n1",))
+    assert (alone.asked, alone.heard) == ({}, [StampReply(0)])
+
+
+def test_the_highest_stamp_of_several_owners_counts() -> None:
+    question = Question("n4")
+    question.asked["n1"].callback(StampReply(5))
+    assert question.heard == []
+    question.asked["n2"].callback(StampReply(4, knows_write=True))
+    assert question.heard == [StampReply(5, knows_write=True)]
+
+
+def test_the_next_owner_is_asked_if_one_is_silent() -> None:
+    question = Question("n1")
+    question.clock.advance(ASK_NEXT_AFTER_S)
+    question.asked["n3"].callback(StampReply(7))
+    assert question.heard == [StampReply(7)]
+
+
+@pytest.mark.parametrize(("strict", "outcome"), [(False, StampReply(0)), (True, QuorumNotMet)])
+def test_without_an_answer_only_strict_writes_fail(strict: bool, outcome: Any) -> None:
+    question = Question("n1", strict=strict)
+    for name in ("n2", "n3"):
+        question.asked[name].errback(PeerUnreachable(name, "is down"))
+    assert question.heard == [outcome]
+
+
+def test_an_owner_answers_for_the_first_of_several_keys() -> None:
+    """Release 0.3.0 asks so, and then asks for each key without an answer alone."""
+    cluster = TestCluster(3, conflicts="latest")
+    cluster.put("n1", "first", b"x")
+    cluster.pass_time(1)
+    node = cluster.nodes["n2"]
+    bucket_id = node.buckets.get("b").bucket_id
+    question = StampRead(bucket_id, b"first", b"", ((bucket_id, b"second", b""),))
+    (version,) = node.owned("first").versions
+    assert cluster.wait(node.local.call(question)) == StampReply(version.stamp)
