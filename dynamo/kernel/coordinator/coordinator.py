@@ -62,9 +62,7 @@ from dynamo.kernel.coordinator.requests import (
     resolve_options,
     to_the_end,
 )
-from dynamo.kernel.coordinator.write_waves import WriteWaves
 from dynamo.kernel.coordinator.writes import WriteCoordinator
-from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.parts import Part
@@ -102,7 +100,6 @@ class Coordinator:
     lister: Lister
     tokens: ContextTokens
     encryption: Encryption
-    waves: WriteWaves = attrs.field(init=False)
     contents: FileContents = attrs.field(init=False)
     versions: FileVersions = attrs.field(init=False)
     version_writer: VersionWriter = attrs.field(init=False)
@@ -112,8 +109,6 @@ class Coordinator:
 
     def __attrs_post_init__(self) -> None:
         writer, rng = self.writer, self.bodies.rng
-        view, host = self.view, host_of(self.view.name)
-        self.waves = WriteWaves(writer.clock, lambda: len(view.ring.members_of(host)))
         self.contents = FileContents(
             self.view, self.preferences, self.defaults, self.bodies, self.encryption
         )
@@ -294,10 +289,7 @@ class Coordinator:
         write = self.bodies.write_id(attempt) if asked is None else asked.write
         raw, ring = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, quorum, write)
-        turn = self.waves.enter(quorum.n)
         try:
-            if turn is not None:
-                await turn
             if has_limit and length is None:
                 await self._require_room(found, key, upload, received.draft.size, attempt)
             # The ring or the bucket may have changed while the body arrived.
@@ -311,8 +303,6 @@ class Coordinator:
         except BaseException:
             self.bodies.discard(received)
             raise
-        finally:
-            self.waves.leave()
         if written.is_repeated:
             self.bodies.discard(received)  # The earlier try has stored its own chunks.
         elif received.keepers:
