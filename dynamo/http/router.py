@@ -21,7 +21,7 @@ from dynamo.http import error_handlers
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.routes import ApiRoutes, Rest
-from dynamo.kernel.coordinator.requests import require_client
+from dynamo.kernel.coordinator.client_left import require_client
 
 AccessCheck = Callable[[Request, str, Mapping[str, str]], Awaitable[None] | None]
 """Raises `AccessDenied` unless the client of a request may use this route with these variables.

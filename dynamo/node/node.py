@@ -29,7 +29,7 @@ from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.site import Site
 from dynamo.http.spool import Spool
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.gossip.codec import NONCE_BYTES, GossipCodec
 from dynamo.kernel.gossip.swim.effects import GossipStopped
 from dynamo.kernel.gossip.swim.machine import SwimMachine

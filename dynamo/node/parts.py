@@ -11,7 +11,7 @@ from dynamo.config import Config
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.feed.rules.listening import is_listened
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell
 from dynamo.kernel.interfaces import RingChangeControl
 from dynamo.kernel.membership.membership import Membership

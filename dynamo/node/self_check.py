@@ -20,7 +20,7 @@ from dynamo import __version__
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.multicore.host_problems import HostProblems
 from dynamo.features.multicore.processes import OwnProcesses
-from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, problem_began, problem_ended
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import by_host, host_of, spoken_process

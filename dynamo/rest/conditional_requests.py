@@ -17,7 +17,7 @@ from email.utils import parsedate_tz
 from typing import Literal
 
 from dynamo.errors import CallersFault
-from dynamo.features.conditions.rules.conditions import Condition, Refusal
+from dynamo.kernel.model.conditions import Condition, Refusal
 from dynamo.kernel.model.record import Version
 
 _TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')

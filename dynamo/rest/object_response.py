@@ -17,15 +17,14 @@ from wsgiref.handlers import format_date_time
 import msgspec
 
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
-from dynamo.features.encryption.service import KEY_META
 from dynamo.http.errors import Answer
 from dynamo.http.openapi.operation import Named, Returned, about
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.model.formats.metadata import HIDDEN_MARK, HTTP_MARK, KEY_META
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.metadata import HIDDEN_MARK, HTTP_MARK
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import RangeNotSatisfiable, applies, evaluate, parse_range
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG

@@ -28,7 +28,7 @@ from dynamo.errors import (
     TooManyBuckets,
     TooManyVersions,
 )
-from dynamo.features.versioning.rules.file_versions import is_delete_marker, is_id, versioning_of
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.browser_guard import require_json
 from dynamo.http.errors import Answer, NoSuchVersion, answer_error, json_answer
 from dynamo.http.openapi.operation import Named, Returned, about, describe
@@ -40,11 +40,9 @@ from dynamo.kernel.coordinator.requests import ListEntry, WriteResult
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import node_of, short_names
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.names import (
-    decode_bucket,
-    decode_key,
-)
+from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
 from dynamo.rest.client_rights import stored_rights
 from dynamo.rest.json_body import decode_body

@@ -16,15 +16,11 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from dynamo.errors import BadRequest, NotOffered
-from dynamo.features.conditions.rules.conditions import Condition, with_guard
 from dynamo.http.openapi.operation import Named, Returned, about
-from dynamo.http.query import (
-    Parameters,
-    count_parameters,
-    parse_query,
-)
+from dynamo.http.query import Parameters, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
+from dynamo.kernel.model.conditions import Condition, with_guard
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import RETRY_KEY_BYTES
 from dynamo.rest.conditional_requests import is_tag_list, write_condition

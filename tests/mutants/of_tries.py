@@ -102,7 +102,7 @@ MUTANTS = (
         "A node that has slept deletes a version because of what it read before.",
         "I23",
         lifecycle.test_a_version_stays_if_its_file_is_restored_while_the_node_sleeps,
-        Edit("dynamo.kernel.coordinator.requests:require_recent_read", "+ SOON_S", "+ 1e9"),
+        Edit("dynamo.kernel.coordinator.client_left:require_recent_read", "+ SOON_S", "+ 1e9"),
     ),
     _without(
         "own-clock-trusted",

@@ -27,7 +27,8 @@ from twisted.python.failure import Failure
 
 from dynamo.config import Config, build
 from dynamo.errors import BadRequest
-from dynamo.kernel.coordinator.requests import Defaults, RequestOptions, Upload
+from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.gossip.swim.member import Liveness as SwimLiveness
 from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import Liveness

@@ -24,6 +24,7 @@ from dynamo.errors import (
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.site import Site, site
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
+from dynamo.kernel.coordinator.client_left import never_leaves, require_client
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import (
     Attempt,
@@ -33,8 +34,6 @@ from dynamo.kernel.coordinator.requests import (
     RequestOptions,
     Upload,
     WriteResult,
-    never_leaves,
-    require_client,
 )
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from dynamo.features.versioning.rules.file_versions import VERSIONING
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.requests import (
     Attempt,
@@ -14,6 +13,7 @@ from dynamo.kernel.coordinator.requests import (
     VersionPage,
     WriteResult,
 )
+from dynamo.kernel.model.formats.versions import VERSIONING
 from tests.support.cluster import Body, TestCluster
 
 STRICT = RequestOptions(quorum="strict")

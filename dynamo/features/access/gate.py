@@ -23,10 +23,7 @@ from dynamo.features.access.rules.bucket_rules import (
 )
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.conditions.rules.conditions import Guard
-from dynamo.http.query import (
-    find_values,
-)
+from dynamo.http.query import find_values
 from dynamo.http.request import Request
 from dynamo.http.request_body import StreamingBody
 from dynamo.http.site import AccessCheck
@@ -34,10 +31,8 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.names import (
-    decode_bucket,
-    decode_key,
-)
+from dynamo.kernel.model.conditions import Guard
+from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.rest.client_rights import RequestAccess, StoredRights, stored_rights

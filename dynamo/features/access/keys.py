@@ -25,19 +25,14 @@ from dynamo.errors import (
     Replaced,
 )
 from dynamo.features.access.rules.access_table import AccessTable
-from dynamo.features.access.rules.entries import (
-    ADMIN,
-    FIRST,
-    Right,
-    StoredKey,
-    encode_key,
-    key_entry_name,
-)
+from dynamo.features.access.rules.entries import FIRST, Right, StoredKey, encode_key, key_entry_name
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.requests import Attempt, never_leaves
+from dynamo.kernel.coordinator.client_left import never_leaves
+from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.entries import ADMIN
 
 ID_MARK = "DK"
 ID_CHARS = 20

@@ -27,15 +27,15 @@ from dynamo.features.lifecycle.rules import (
     decode_rules,
     encode_rules,
 )
-from dynamo.features.object_lock.rules import can_lock
 from dynamo.features.versioning.api import Versioning, bucket_name, versioning_word
-from dynamo.features.versioning.rules.file_versions import VERSIONING, versioning_of
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query

@@ -28,8 +28,8 @@ from dynamo.features.conditions.messages import (
     TakeOver,
 )
 from dynamo.features.conditions.rules.ballots import AHEAD, Promises
-from dynamo.features.conditions.rules.proposals import Proposal, decided_ballot
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
 from dynamo.kernel.peers.key_locks import KeyLocks

@@ -6,7 +6,7 @@ protocol.
 
 from __future__ import annotations
 
-from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
 

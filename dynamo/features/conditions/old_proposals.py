@@ -14,7 +14,7 @@ import attrs
 from dynamo.errors import DynamoError
 from dynamo.features.conditions import proposal_rows
 from dynamo.features.conditions.acceptor import Acceptor
-from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.log import make_logger
 
 ROWS = 1000

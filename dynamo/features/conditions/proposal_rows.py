@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from hashlib import blake2b
 
 from dynamo.errors import Corrupt
-from dynamo.features.conditions.rules.proposals import Proposal
+from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting

@@ -8,12 +8,13 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.features.conditions.majority import MajorityInquiry
-from dynamo.features.conditions.messages import Accept, Prepare, Promised
-from dynamo.features.conditions.rules.proposals import Proposal, decided_ballot, open_proposal
-from dynamo.features.conditions.write_back import WriteBack
+from dynamo.features.conditions.messages import Accept, Outbid, Prepare, Promised
+from dynamo.features.conditions.rules.proposals import open_proposal
+from dynamo.kernel.coordinator.majority import MajorityInquiry
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
-from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.coordinator.write_back import WriteBack
+from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.peers.transfer import with_chunks
 from dynamo.kernel.wire.peer_messages import PeerReply, Read, ReadReply
@@ -25,6 +26,20 @@ class RoundLost(Exception):
     def __init__(self, ballot: int) -> None:
         super().__init__(ballot)
         self.ballot = ballot
+
+
+class _Vote(MajorityInquiry):
+    """A question to a majority, which also ends if an owner is `Outbid`."""
+
+    outbid: Outbid | None = None
+
+    def note_answer(self, name: str, answer: PeerReply) -> None:
+        if type(answer) is Outbid:
+            self.outbid = answer
+        MajorityInquiry.note_answer(self, name, answer)
+
+    def is_enough(self) -> bool:
+        return self.outbid is not None or MajorityInquiry.is_enough(self)
 
 
 class Round:
@@ -119,9 +134,7 @@ class Round:
         replication = self._replication
         if replication.view.layout != self._layout:
             raise RoundLost(0)
-        votes = MajorityInquiry(
-            replication, self._pace, ask, self._owners, self.since, first=self._voters
-        )
+        votes = _Vote(replication, self._pace, ask, self._owners, self.since, first=self._voters)
         await votes.run("write", self._until)
         if votes.outbid is not None:
             raise RoundLost(votes.outbid.ballot)

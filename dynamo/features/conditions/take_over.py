@@ -30,8 +30,8 @@ from dynamo.errors import (
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.conditions.messages import ProposalsReply, TakeOver
 from dynamo.features.conditions.rules.ballots import AHEAD
-from dynamo.features.conditions.rules.proposals import Proposal
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.peers.transfer import with_chunks
 from dynamo.kernel.wire.control_messages import PeerReply

@@ -20,19 +20,22 @@ from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, Preconditio
 from dynamo.features.conditions.rounds import Round, RoundLost
 from dynamo.features.conditions.rules import proposals
 from dynamo.features.conditions.rules.ballots import BallotClock
-from dynamo.features.conditions.rules.conditions import Condition, Guard, Refusal, earlier_refusal
-from dynamo.features.conditions.rules.proposals import Proposal
-from dynamo.features.conditions.write_back import WriteBack
+from dynamo.features.conditions.rules.refusals import earlier_refusal
 from dynamo.features.versioning.reader import FileVersions
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     make_delete_marker,
     versioning_of,
 )
-from dynamo.kernel.coordinator.requests import Attempt, QuorumOptions, WriteResult, require_client
+from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.requests import Attempt, WriteResult
+from dynamo.kernel.coordinator.write_back import WriteBack
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.conditions import Condition, Guard, Refusal
+from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import (
     REPLACED_IF_DECIDED_MAX,
@@ -285,7 +288,7 @@ class ConditionalWriter:
             made = None
         elif made is None or made.deleted:
             stamp = record.replaced.get(request.order.write, request.began)
-            made = request.draft.named(proposals.ACTOR, 0, stamp).strip()
+            made = request.draft.named(ACTOR, 0, stamp).strip()
         return WriteResult(
             coordinator=self.writer.replication.view.name,
             clocks=acks,

@@ -28,11 +28,8 @@ from dynamo.features.encryption.rules import (
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import Version
-
-KEY_META = "::content-key"
-"""Name of the metadata with the wrapped content key. The kind of the wrapping key and a space come
-before it."""
 
 DOCUMENT = "encryption"
 """Name of the bucket's document that asks for encryption by default. It has the algorithm."""

@@ -20,7 +20,8 @@ from dynamo.features.feed.rules.copies import FileCopy, FileRecords, FileState, 
 from dynamo.features.feed.rules.page import FileFinding, PageWork
 from dynamo.features.feed.rules.position import Scope
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import QuorumOptions, RequestOptions
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.quorum.poll import Poll

@@ -27,10 +27,11 @@ from dynamo.features.feed.rules.position import (
     tag_of,
 )
 from dynamo.features.feed.waiting import Waiters
-from dynamo.features.versioning.rules.file_versions import NULL, versioning_of
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.peers.read_dependencies import is_there
 from dynamo.kernel.quorum.poll import Poll

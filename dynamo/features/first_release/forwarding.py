@@ -28,7 +28,9 @@ from dynamo.errors import (
     StorageFull,
 )
 from dynamo.features.first_release.messages import Coordinate, CoordinateReply, FirstDraft
-from dynamo.kernel.coordinator.requests import WriteOrder, WriteResult, require_client
+from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.requests import WriteResult
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.interfaces import ClusterView, SpokenVersions
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket
 from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS

@@ -12,7 +12,8 @@ from dynamo.errors import NotReady
 from dynamo.features.first_release.forwarding import FORWARD_S
 from dynamo.features.first_release.messages import BucketMake, Coordinate, CoordinateReply
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.requests import QuorumOptions, WriteOrder
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import wall_ms_of

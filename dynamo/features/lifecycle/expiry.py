@@ -33,24 +33,24 @@ from dynamo.features.lifecycle.rules import (
 )
 from dynamo.features.s3.multipart.unfinished import STRICT, remove_upload
 from dynamo.features.versioning.rules.file_versions import (
-    NULL,
     SALT_MAX,
     FileVersion,
     VersionOrder,
     id_behind,
     latest_null,
     make_delete_marker,
-    make_id,
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.features.versioning.version_changes import remove_version, replace_version
 from dynamo.features.versioning.version_scan import VersionScan
+from dynamo.kernel.coordinator.client_left import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.listing import FETCH, MergedScan
-from dynamo.kernel.coordinator.requests import ReadResult, require_recent_read
+from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
+from dynamo.kernel.model.formats.versions import NULL, make_id
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 

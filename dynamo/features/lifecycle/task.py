@@ -27,7 +27,7 @@ from dynamo.features.lifecycle.rules import (
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, versioning_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.upload_names import MARKERS, upload_of
+from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.log import make_logger

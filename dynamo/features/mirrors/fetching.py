@@ -23,17 +23,12 @@ from dynamo.features.mirrors.reading_back import read_copy, size_in
 from dynamo.features.mirrors.receiving import body_of, write_record
 from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Caution, Copy
 from dynamo.features.s3.tag_rules import TAGS, encode_tags
-from dynamo.features.versioning.rules.file_versions import (
-    DELETE_MARKER,
-    NULL,
-    make_id,
-    record_key,
-    versioning_of,
-)
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.model.formats.metadata import HTTP_MARK
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
-from dynamo.kernel.model.metadata import HTTP_MARK
 from dynamo.kernel.model.names import check_key
 from dynamo.kernel.model.record import Version
 

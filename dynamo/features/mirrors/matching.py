@@ -59,7 +59,7 @@ from dynamo.features.mirrors.rules.version_plan import (
 )
 from dynamo.features.s3.multipart.unfinished import gather
 from dynamo.features.s3.tag_rules import TAGS, tags_of
-from dynamo.features.versioning.rules.file_versions import NULL, is_delete_marker
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 ROUNDS_MAX = 4

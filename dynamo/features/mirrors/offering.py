@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.deliveries.targets import DeliveryFailed
-from dynamo.features.encryption.service import KEY_META, key_kind
+from dynamo.features.encryption.service import key_kind
 from dynamo.features.feed.rules.listening import KEEP_S
 from dynamo.features.mirrors.originals import (
     ABSENT,
@@ -50,10 +50,11 @@ from dynamo.features.mirrors.rules.offers import (
     make_offer,
 )
 from dynamo.features.s3.multipart.unfinished import gather
-from dynamo.features.versioning.rules.file_versions import NULL, is_delete_marker, is_id
-from dynamo.kernel.coordinator.coordinator import STRICT
+from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.parts import PARTS_META, encode_parts
 
 UNASKED_BYTES_MAX = 16 * 1024
 """Size of the largest content that is sent before the receiver has asked for it."""

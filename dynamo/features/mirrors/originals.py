@@ -11,20 +11,16 @@ import msgspec
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.deliveries.rules.backlog import SMALL_BYTES
 from dynamo.features.deliveries.targets import DeliveryFailed
-from dynamo.features.encryption.service import KEY_META
 from dynamo.features.feed.rules.copies import last_stamp
 from dynamo.features.mirrors.other_store.refusals import StoreRefused
 from dynamo.features.mirrors.rules.last_copies import Copy, Known, Risk, Ruling
-from dynamo.features.versioning.rules.file_versions import (
-    NULL,
-    stamp_of,
-    version_id_of,
-    versioning_of,
-)
-from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.listing import FETCH, MergedScan
-from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.versions import NULL, stamp_of, version_id_of
 from dynamo.kernel.model.record import DECIDED, Record, Version
 
 VERSIONS_MAX = 100_000

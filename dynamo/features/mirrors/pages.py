@@ -14,8 +14,9 @@ from dynamo.features.mirrors.other_store.remote_bucket import PAGE, Listed
 from dynamo.features.mirrors.reading_back import modified_ms
 from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Caution
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
-from dynamo.features.versioning.rules.file_versions import NULL, FileVersion
-from dynamo.kernel.coordinator.coordinator import STRICT
+from dynamo.features.versioning.rules.file_versions import FileVersion
+from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_key
 

@@ -17,8 +17,8 @@ from dynamo.features.mirrors.originals import Original, Originals
 from dynamo.features.mirrors.other_store.labels import label_in, sender_in
 from dynamo.features.mirrors.other_store.remote_bucket import Listed, RemoteBucket, etag_in
 from dynamo.features.mirrors.rules.last_copies import Copy
-from dynamo.features.versioning.rules.file_versions import NULL, is_id, stamp_of
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
+from dynamo.kernel.model.formats.versions import NULL, is_id, stamp_of
 
 PIECE_BYTES = 4 * 1024 * 1024
 """Bytes of a copy that are read in one request."""

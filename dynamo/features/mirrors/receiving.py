@@ -13,12 +13,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import BucketFull, DynamoError, NotReady
-from dynamo.features.encryption.service import (
-    CLUSTER_KEY,
-    KEY_META,
-    default_key,
-    require_allowed,
-)
+from dynamo.features.encryption.service import CLUSTER_KEY, default_key, require_allowed
 from dynamo.features.mirrors.rules.mirrors import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
 from dynamo.features.mirrors.rules.offers import (
@@ -33,33 +28,25 @@ from dynamo.features.mirrors.rules.offers import (
     stamp_for,
 )
 from dynamo.features.object_lock.rules import (
-    RETENTION,
     can_change,
-    can_lock,
     default_retention,
     retention_of,
     why_locked,
 )
-from dynamo.features.s3.multipart.unfinished import (
-    find_parts,
-    gather,
-    join_chunks,
-    remove_upload,
-)
-from dynamo.features.versioning.rules.file_versions import (
-    DELETE_MARKER,
-    NULL,
-    record_key,
-    versioning_of,
-)
+from dynamo.features.s3.multipart.unfinished import find_parts, gather, join_chunks, remove_upload
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
-from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
-from dynamo.kernel.coordinator.requests import ByteSource, Upload, WriteOrder
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ByteSource, Upload
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
-from dynamo.kernel.model.record import LOCKS, Context, Version
-from dynamo.kernel.model.upload_names import list_key, make_upload_id, marker, split_marker
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
+from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker, split_marker
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
+from dynamo.kernel.model.record import Context, Version
 
 UPLOADS_MAX = 1000
 """Uploads of one file among which that of a content is looked for."""

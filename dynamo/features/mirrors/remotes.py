@@ -8,12 +8,13 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchBucket, NotOffered, NotReady
-from dynamo.features.mirrors.rules.mirrors import REMOTE_MARK, Remote
+from dynamo.features.mirrors.rules.mirrors import Remote
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.entries import REMOTE_MARK
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
 from dynamo.text.keys import StoreKey

@@ -11,7 +11,7 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.requests import to_the_end
+from dynamo.kernel.coordinator.client_left import to_the_end
 
 _OWNER = "PutBucketVersioning"
 """An action that only owners have. An offer can change the past of a file, so it needs as much."""

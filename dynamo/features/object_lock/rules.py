@@ -14,19 +14,13 @@ import attrs
 
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.record import LOCKS, Version
-
-LOCK = "object-lock"
-"""Name of the bucket's document about locks. It exists if objects of the bucket can be locked."""
-
-LEGAL_HOLD, RETENTION = LOCKS
-"""Names of the notes of a version that protect it."""
+from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
+from dynamo.kernel.model.formats.versions import LOCK
+from dynamo.kernel.model.record import Version
 
 Mode = Literal["GOVERNANCE", "COMPLIANCE"]
 MODES: tuple[Mode, ...] = get_args(Mode)
 
-_COMPLIANCE_STAMP = 1 << 60
-"""A stamp of the 26th century."""
 
 _NO_DEFAULT = "on"
 _DAY_MS = 24 * 60 * 60 * 1000
@@ -68,11 +62,6 @@ def encode_lock(default: DefaultRetention | None) -> str:
     return _NO_DEFAULT if default is None else default.encode()
 
 
-def can_lock(properties: BucketProperties) -> bool:
-    """Return True if objects of the bucket can be locked."""
-    return properties.document(LOCK) != ""
-
-
 def default_retention(properties: BucketProperties) -> DefaultRetention | None:
     """Return the retention that new objects of the bucket get, or None."""
     mode, _, period = properties.document(LOCK).partition(" ")
@@ -111,19 +100,6 @@ def can_change(old: Retention | None, new: Retention | None, now_ms: int, *, byp
     if new is not None and new.mode == old.mode and new.until_ms >= old.until_ms:
         return True
     return old.mode == "GOVERNANCE" and bypass
-
-
-def least_stamp(name: str, text: str) -> int:
-    """Return the lowest stamp that a note with this name and text may have.
-
-    Two clients may change the retention of a version at the same time, each allowed by the state
-    that it has read. The note with the higher stamp stays. So the mode `COMPLIANCE` gets a very
-    high one, and a later date a higher one. Only a client that has seen it can replace it.
-    """
-    mode, _, until = text.partition(" ")
-    if name != RETENTION or mode != "COMPLIANCE":
-        return 0
-    return _COMPLIANCE_STAMP + int(until)
 
 
 def _mode(text: str) -> Mode:

@@ -6,15 +6,11 @@ from datetime import UTC, datetime
 
 from dynamo.features.access.condition_values import show_to_policy
 from dynamo.features.object_lock.rules import (
-    LEGAL_HOLD,
-    LOCK,
     MODES,
-    RETENTION,
     DefaultRetention,
     Mode,
     Retention,
     can_change,
-    can_lock,
     default_retention,
     encode_lock,
     retention_of,
@@ -38,6 +34,8 @@ from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
+from dynamo.kernel.model.formats.versions import LOCK, can_lock
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import timestamp
 

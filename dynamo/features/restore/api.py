@@ -20,12 +20,12 @@ from dynamo.features.restore.work import (
     require_versioning,
 )
 from dynamo.features.versioning.api import bucket_name
-from dynamo.features.versioning.rules.file_versions import is_id
 from dynamo.http.errors import Answer, NoSuchVersion, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import timestamp

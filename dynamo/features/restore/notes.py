@@ -9,15 +9,11 @@ import msgspec
 
 from dynamo.features.access.rules.acl import decode_acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
-from dynamo.features.object_lock.rules import (
-    LEGAL_HOLD,
-    RETENTION,
-    default_retention,
-    retention_of,
-)
+from dynamo.features.object_lock.rules import default_retention, retention_of
 from dynamo.features.s3.tag_rules import TAGS
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.record import Version
 from dynamo.rest.client_rights import RequestAccess, StoredRights, stored_rights
 

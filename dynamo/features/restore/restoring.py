@@ -7,15 +7,15 @@ from contextlib import aclosing
 
 from msgspec.structs import replace
 
-from dynamo.features.encryption.service import KEY_META, default_key
+from dynamo.features.encryption.service import default_key
 from dynamo.features.restore.rules import FilePast
 from dynamo.features.versioning.rules.history import RESTORED, origin_of
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
-from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
-from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.metadata import CHECKSUM_MARK, HIDDEN_MARK
-from dynamo.kernel.model.parts import PARTS_META
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK, KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.record import Version
 
 PAGE = 1000

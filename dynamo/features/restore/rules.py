@@ -10,13 +10,15 @@ import attrs
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.lifecycle.rules import LIFECYCLE, LifecycleRule, decode_rules
 from dynamo.features.s3.tag_rules import TAGS
-from dynamo.features.versioning.rules.file_versions import NULL, VERSIONING, FileVersion
+from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, read_history, written_ms
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.metadata import shown_meta
+from dynamo.kernel.model.formats.notes import LOCKS
+from dynamo.kernel.model.formats.versions import NULL, VERSIONING
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.metadata import shown_meta
-from dynamo.kernel.model.record import LOCKS, Version
+from dynamo.kernel.model.record import Version
 
 Finding = Literal["kept", "maybe_older", "absent", "not_kept", "maybe_not_kept"]
 """What is known of a file at the moment.

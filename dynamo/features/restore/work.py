@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NotReady, StorageFault
 from dynamo.features.access.rules.bucket_rules import ACL
-from dynamo.features.encryption.service import KEY_META, key_kind, require_allowed
+from dynamo.features.encryption.service import key_kind, require_allowed
 from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.notes import Remark, RestoredNotes
 from dynamo.features.restore.restoring import (
@@ -24,19 +24,17 @@ from dynamo.features.restore.restoring import (
 )
 from dynamo.features.restore.rules import FilePast, Finding, Keeping
 from dynamo.features.s3.tag_rules import TAGS
-from dynamo.features.versioning.rules.file_versions import (
-    FileVersion,
-    is_delete_marker,
-    versioning_of,
-)
+from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, written_ms
 from dynamo.http.errors import NoSuchVersion
 from dynamo.http.request import Request
-from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
-from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META
+from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
-from dynamo.kernel.model.parts import PARTS_META
 from dynamo.kernel.model.record import Version
 from dynamo.rest.client_rights import RequestAccess, stored_rights
 from dynamo.rest.object_response import timestamp

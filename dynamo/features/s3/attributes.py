@@ -13,8 +13,8 @@ from dynamo.features.s3.rights.stored import find_allowed
 from dynamo.features.s3.store import S3Store, checksums_of, etag_of, version_headers
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
+from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.parts import Part
 from dynamo.kernel.model.record import Version
 from dynamo.rest.client_rights import stored_rights
 from dynamo.rest.object_response import http_date

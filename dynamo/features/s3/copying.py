@@ -8,7 +8,6 @@ from urllib.parse import unquote_to_bytes
 
 from dynamo.errors import AccessDenied, NoSuchFile
 from dynamo.features.encryption.service import (
-    KEY_META,
     default_key,
     key_kind,
     kind_of,
@@ -40,10 +39,10 @@ from dynamo.features.webhooks.rules.webhooks import UPLOADED, name_upload
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, KEY_META, shown_meta
+from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.metadata import CHECKSUM_MARK, shown_meta
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
-from dynamo.kernel.model.parts import PARTS_META
 from dynamo.kernel.model.record import Version
 from dynamo.rest.client_rights import stored_rights
 from dynamo.rest.conditional_requests import evaluate

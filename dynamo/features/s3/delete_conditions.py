@@ -6,12 +6,12 @@ from xml.etree import ElementTree
 
 import attrs
 
-from dynamo.features.conditions.rules.conditions import Refusal
 from dynamo.features.object_lock.s3_operations import read_date
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import etag_of
 from dynamo.features.s3.xml import child_text
+from dynamo.kernel.model.conditions import Refusal
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import evaluate, parse_date

@@ -15,8 +15,6 @@ from msgspec.structs import replace
 
 from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, Replaced
 from dynamo.features.access.condition_values import show_to_policy
-from dynamo.features.conditions.rules.conditions import with_guard
-from dynamo.features.object_lock.rules import can_lock
 from dynamo.features.object_lock.s3_operations import may_bypass, require_unlocked
 from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.delete_conditions import (
@@ -31,16 +29,14 @@ from dynamo.features.s3.multipart.unfinished import gather
 from dynamo.features.s3.store import READS, WRITES, S3Store, version_headers
 from dynamo.features.s3.uploads import read_document, refuse_unsupported
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
-from dynamo.features.versioning.rules.file_versions import (
-    NULL,
-    is_delete_marker,
-    is_id,
-    versioning_of,
-)
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.requests import ReadResult, require_recent_read
+from dynamo.kernel.coordinator.client_left import require_recent_read
+from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.conditions import with_guard
+from dynamo.kernel.model.formats.versions import NULL, can_lock, is_delete_marker, is_id
 from dynamo.rest.parameters import read_attempt
 
 DELETE_MAX = 1000

@@ -15,7 +15,7 @@ from dynamo.features.s3.store import READS, S3Store, etag_of
 from dynamo.features.s3.xml import Name, element, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ListEntry, Page
-from dynamo.kernel.model.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.rest.object_response import timestamp
 
 KEYS_MAX = 1000

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dynamo.features.object_lock.rules import can_lock
 from dynamo.features.object_lock.s3_operations import LOCK_HOLD, LOCK_MODE, lock_headers, lock_notes
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.rights.acls import acl_note, require_on_upload
@@ -13,6 +12,7 @@ from dynamo.features.s3.tag_rules import TAGS
 from dynamo.features.s3.tagging import tagging_headers, tags_of_header
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.versions import can_lock
 from dynamo.kernel.model.record import Version
 
 _HEADERS = (b"x-amz-object-lock-", b"x-amz-tagging")

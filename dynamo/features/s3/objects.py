@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from dynamo.features.encryption.service import KEY_META, require_no_customer_key
+from dynamo.features.encryption.service import require_no_customer_key
 from dynamo.features.lifecycle.s3_operations import expiration_headers
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
@@ -29,7 +29,8 @@ from dynamo.features.s3.store import (
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ReadResult
-from dynamo.kernel.model.parts import PARTS_META, Part, parts_count
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META, Part, parts_count
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import (
     Presentation,

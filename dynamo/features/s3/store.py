@@ -11,12 +11,12 @@ from dynamo.errors import NoSuchFile
 from dynamo.features.access.rules.entries import StoredKey
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.versioning.rules.file_versions import NULL, is_delete_marker
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.parts import etag_of as etag_of
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.metadata import CHECKSUM_MARK
-from dynamo.kernel.model.parts import etag_of as etag_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
 from dynamo.rest.reading.conditions import OF_READS

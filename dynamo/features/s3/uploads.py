@@ -9,7 +9,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.conditions.rules.conditions import Condition
 from dynamo.features.feed.rules.listening import NOTIFICATION
 from dynamo.features.s3.bodies import FramedBody, ObjectBody, SentDigests, wrong_digest
 from dynamo.features.s3.call import S3Call
@@ -19,6 +18,7 @@ from dynamo.features.s3.store import WRITES, S3Store, etag_of, stored_meta, unsu
 from dynamo.features.webhooks.rules.webhooks import MADE_BY
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import ByteSource, Upload, WriteResult
+from dynamo.kernel.model.conditions import Condition
 from dynamo.rest.parameters import read_attempt
 from dynamo.rest.reading.conditions import OF_WRITES, admit_condition, quote_tags
 from dynamo.rest.reading.digests import Claim, decode_digest

@@ -12,14 +12,16 @@ import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.restore.restoring import PAGE
-from dynamo.features.versioning.rules.file_versions import FileVersion, is_id, versioning_of
+from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import written_ms
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.coordinator.coordinator import STRICT, Coordinator
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query

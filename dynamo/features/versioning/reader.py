@@ -15,19 +15,13 @@ from typing import TypeVar
 
 import attrs
 
-from dynamo.features.conditions.write_back import WriteBack
 from dynamo.features.versioning.rules.file_versions import (
-    NULL,
     SALT_MAX,
     FileVersion,
     Versioning,
     VersionOrder,
     latest_null,
-    make_id,
     null_place,
-    record_key,
-    stamp_of,
-    version_id_of,
 )
 from dynamo.features.versioning.version_scan import RecordScan, VersionScan
 from dynamo.kernel.coordinator.listing import (
@@ -38,8 +32,11 @@ from dynamo.kernel.coordinator.listing import (
     MergedScan,
     group_of,
 )
-from dynamo.kernel.coordinator.requests import Attempt, QuorumOptions, VersionPage
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.requests import Attempt, VersionPage
+from dynamo.kernel.coordinator.write_back import WriteBack
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import NULL, make_id, record_key, stamp_of, version_id_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, HybridClock
 from dynamo.kernel.model.record import RETRIED_MS, Record, Version
 from dynamo.kernel.wire.peer_messages import Scan

@@ -16,12 +16,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import Corrupt
-from dynamo.features.versioning.rules.file_versions import (
-    NULL,
-    is_delete_marker,
-    record_key,
-    stamp_of,
-)
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting, row_keys

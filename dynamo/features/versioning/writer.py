@@ -11,11 +11,13 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.features.versioning.reader import FileVersions
-from dynamo.features.versioning.rules.file_versions import record_key, versioning_of
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import with_history
-from dynamo.kernel.coordinator.requests import WriteOrder, WriteResult
+from dynamo.kernel.coordinator.requests import WriteResult
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import record_key
 
 
 @attrs.define(eq=False)

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from dynamo.errors import QuorumNotMet, Replaced
 from dynamo.kernel.coordinator.reads import LOOK_S, ReadCoordinator, ReplicaAnswers
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
-from dynamo.kernel.coordinator.requests import WriteOrder, WriteResult
+from dynamo.kernel.coordinator.requests import WriteResult
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.actors import node_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.counting import majority

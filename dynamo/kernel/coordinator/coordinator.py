@@ -23,55 +23,45 @@ from dynamo.errors import (
     NotReady,
     QuorumNotMet,
 )
-from dynamo.features.conditions.rules.conditions import Condition, Guard
-from dynamo.features.conditions.rules.proposals import Proposal
-from dynamo.features.conditions.write_back import WriteBack
 from dynamo.features.conditions.writer import ConditionalOrder, ConditionalWriter
 from dynamo.features.encryption.service import Encryption
-from dynamo.features.object_lock.rules import can_lock
 from dynamo.features.versioning.reader import FileVersions
-from dynamo.features.versioning.rules.file_versions import (
-    NULL,
-    is_delete_marker,
-    make_delete_marker,
-    record_key,
-    versioning_of,
-)
+from dynamo.features.versioning.rules.file_versions import make_delete_marker, versioning_of
 from dynamo.features.versioning.writer import VersionWriter
 from dynamo.kernel.coordinator.bodies.contents import FileContents
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
+from dynamo.kernel.coordinator.client_left import never_leaves, to_the_end
 from dynamo.kernel.coordinator.listing import Lister
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions, resolve_options
 from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaAnswers
 from dynamo.kernel.coordinator.requests import (
+    STRICT,
     Attempt,
-    Defaults,
     Page,
-    QuorumOptions,
     ReadResult,
     RequestOptions,
     Upload,
     VersionPage,
-    WriteOrder,
     WriteResult,
-    never_leaves,
-    resolve_options,
-    to_the_end,
 )
+from dynamo.kernel.coordinator.write_back import WriteBack
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.parts import Part
+from dynamo.kernel.model.conditions import Condition, Guard
+from dynamo.kernel.model.formats.parts import Part
+from dynamo.kernel.model.formats.proposals import Proposal
+from dynamo.kernel.model.formats.versions import NULL, can_lock, is_delete_marker, record_key
 from dynamo.kernel.model.record import EMPTY, RETRY_KEY_BYTES, Context, Record, Version
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.context_token import ContextTokens
-
-STRICT = RequestOptions(quorum="strict")
 
 WRITING = ("write", "delete")
 """Operations that have to reach both rings while the ring changes."""

@@ -28,7 +28,8 @@ from twisted.python.failure import Failure
 from dynamo.errors import DynamoError, QuorumNotMet
 from dynamo.features.versioning.rules.file_versions import VersionOrder, latest_null, versioning_of
 from dynamo.features.versioning.version_scan import CurrentFiles, VersionScan
-from dynamo.kernel.coordinator.requests import ListEntry, Page, QuorumOptions
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.requests import ListEntry, Page
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.hybrid_clock import wall_ms_of

@@ -16,8 +16,8 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReplicaAnswers
-from dynamo.kernel.coordinator.requests import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.quorum.barriers import WorkInFlight

@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
-from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import EMPTY, Record, Version
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict

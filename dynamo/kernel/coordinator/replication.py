@@ -22,7 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, MissingChunks, PeerUnreachable, QuorumNotMet, StorageFull
-from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.peers.transfer import deliver_record, tell_until_heard

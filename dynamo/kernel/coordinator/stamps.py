@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dynamo.errors import QuorumNotMet
-from dynamo.kernel.coordinator.requests import QuorumOptions
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry

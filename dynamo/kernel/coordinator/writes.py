@@ -24,31 +24,20 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.errors import (
-    DynamoError,
-    NotReady,
-    Overloaded,
-    QuorumNotMet,
-    StorageFault,
-    StorageFull,
-)
+from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, StorageFault, StorageFull
 from dynamo.features.first_release.forwarding import (
     forward_or_reserve,
     has_later_fields,
     require_later_release,
 )
+from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.coordinator.client_retries import ClientRetries
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
-from dynamo.kernel.coordinator.requests import (
-    Attempt,
-    WriteOrder,
-    WriteResult,
-    require_client,
-    require_reachable,
-)
+from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.stamps import read_stamps
+from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 import attrs
 
 from dynamo.errors import SettingsFull, TooManyBuckets
-from dynamo.features.access.rules.entries import right_of
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.entries import bucket_id_of_right
 
 STATE_BYTES = 1000
 """Memory that a state takes without its texts, measured with CPython 3.12."""
@@ -28,10 +28,7 @@ def size_of(state: Bucket) -> int:
 
 def bucket_id_of(state: Bucket) -> bytes | None:
     """Return the id of a bucket, or of the bucket that a right is for. Other entries have none."""
-    if not state.is_entry:
-        return state.bucket_id
-    right = right_of(state.name)
-    return None if right is None else right.bucket_id
+    return bucket_id_of_right(state.name) if state.is_entry else state.bucket_id
 
 
 @attrs.frozen(kw_only=True)

@@ -22,18 +22,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dynamo.features.versioning.rules.file_versions import is_delete_marker, versioning_of
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents, text_of
+from dynamo.kernel.model.formats.upload_names import upload_of
+from dynamo.kernel.model.formats.versions import has_versions, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import DRIFT_MS_MAX, wall_ms_of
-from dynamo.kernel.model.record import (
-    EMPTY,
-    RETRY_KEY_BYTES,
-    Record,
-    Version,
-    join_contexts,
-)
-from dynamo.kernel.model.upload_names import upload_of
+from dynamo.kernel.model.record import EMPTY, RETRY_KEY_BYTES, Record, Version, join_contexts
 
 NOTE = "isolated"
 """Name of the note on these versions."""
@@ -87,7 +81,7 @@ def move(
     if not present.is_there or not _is_file(key):
         return key, EMPTY
     moving = _later(record, present, now_ms, missed=missed)
-    if b"\0" in key and not versioning_of(present.properties):
+    if b"\0" in key and not has_versions(present.properties):
         return key.partition(b"\0")[0], _join_history(old_id, moving)
     staying = {v.actor for v in record.versions if v not in moving and not v.deleted}
     context = {version.actor: version.counter for version in moving}

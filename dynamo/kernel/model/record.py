@@ -46,12 +46,15 @@ from typing import Any
 import msgspec
 
 from dynamo.kernel.model.documents import Document, Documents, join_documents
+from dynamo.kernel.model.formats.notes import LOCKS, REMOVED, SETTLED
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 Context = Mapping[str, int]
 """Causal context. It maps an actor to a counter, and says that all writes of the actor up to this
 counter are known."""
 
+RecordId = tuple[bytes, bytes]
+"""The bucket id and the key under which a record is stored."""
 
 CONTEXT_LONG = 16
 """If a context has more entries than this, entries that no version needs are purged with the
@@ -79,12 +82,9 @@ of such a write gets a certain answer even if the file is a lease that is renewe
 
 REFUSAL_BYTES = 10
 """Length of the id of a request whose condition did not hold
-(`dynamo.features.conditions.rules.conditions`), and of the other *marks* in `Record.replaced` that
+(`dynamo.features.conditions.rules.refusals`), and of the other *marks* in `Record.replaced` that
 stand for no write: those of replaced twins."""
 
-SETTLED = "settled"
-"""Name of the note on a deleted version of which nothing older is left anywhere. It then loses to
-all other versions, so it does no harm if only some owners purge it."""
 
 Position = tuple[int, str, int]
 """The place of a version in the history of its file: the stamp and the ETag of a plain write, and
@@ -92,13 +92,6 @@ Position = tuple[int, str, int]
 
 _BEFORE_ALL: Position = (-1, "", 0)
 
-REMOVED = "removed"
-"""Name of the note on a version that was deleted by itself (`Version.removal`). With the name of a
-lock behind it, it is the name of the note that tells which state of this lock was seen."""
-
-LOCKS = ("legal-hold", "retention")
-"""Names of the notes that can protect a version from being deleted
-(`dynamo.features.object_lock.rules`)."""
 
 _NEVER = (-1, "")
 """Stands for the state of a lock that a version never had."""

@@ -26,10 +26,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.errors import Overloaded
-from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Record
-
-Place = tuple[bytes, bytes]
-"""Bucket id and key."""
+from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Record, RecordId
 
 FIRST_SLOT = 2
 """Number of the first slot for reserved dots. Slot 1 is for the node's own writes, and its name has
@@ -59,7 +56,7 @@ class Open(NamedTuple):
 class Reservations:
     """The open dots of one process, by key. `len()` counts them."""
 
-    _open: dict[Place, list[Open]] = attrs.field(factory=dict)
+    _open: dict[RecordId, list[Open]] = attrs.field(factory=dict)
     _count: int = 0
 
     def __len__(self) -> int:
@@ -67,7 +64,7 @@ class Reservations:
 
     def reserve(
         self,
-        place: Place,
+        place: RecordId,
         write: bytes,
         held: Record,
         seen: Context | None,
@@ -106,7 +103,7 @@ class Reservations:
         self._count += 1
         return actor, counter
 
-    def claims(self, place: Place, write: bytes) -> Context:
+    def claims(self, place: RecordId, write: bytes) -> Context:
         """Return the open dots of a key that a write without a context claims.
 
         These are all except the dots of the actors that have signed earlier tries of `write`.
@@ -118,7 +115,7 @@ class Reservations:
                 dots[dot.actor] = max(dot.counter, dots.get(dot.actor, 0))
         return dots
 
-    def close_known(self, place: Place, held: Record) -> None:
+    def close_known(self, place: RecordId, held: Record) -> None:
         """Close the open dots of a key whose writes have arrived in `held`, the record on disk."""
         known = self._open.get(place)
         if known is None:
@@ -141,7 +138,7 @@ class Reservations:
             left = [dot for dot in known if dot.actor.startswith(f"{but}~")]
             self._keep(place, known, left)
 
-    def _keep(self, place: Place, known: list[Open], left: list[Open]) -> None:
+    def _keep(self, place: RecordId, known: list[Open], left: list[Open]) -> None:
         """Replace the open dots `known` of a key with `left`."""
         self._count -= len(known) - len(left)
         if left:

@@ -13,10 +13,10 @@ from functools import partial
 import attrs
 
 from dynamo.errors import Corrupt, MissingChunks, PeerRefused
-from dynamo.features.versioning.rules.file_versions import is_delete_marker
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.peers.transfer import deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys

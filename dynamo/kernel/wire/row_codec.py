@@ -17,10 +17,10 @@ import msgspec
 from msgspec.structs import force_setattr, replace
 
 from dynamo.errors import Corrupt
-from dynamo.features.conditions.rules.proposals import Proposal
 from dynamo.features.feed.rules.entries import LogRow
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState

@@ -13,7 +13,6 @@ from msgspec import UNSET, UnsetType
 from dynamo.errors import DynamoError
 from dynamo.features.multicore.metrics_pages import join_pages
 from dynamo.features.multicore.processes import OwnProcesses
-from dynamo.features.versioning.rules.file_versions import is_delete_marker
 from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
 from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
@@ -24,11 +23,9 @@ from dynamo.kernel.hosts import host_of, hosts_of, index_of
 from dynamo.kernel.interfaces import MemberStatus, RingChangeControl, RingChangeStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.actors import short_names
+from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.names import (
-    decode_bucket,
-    decode_key,
-)
+from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import InspectReply
 from dynamo.ops.cluster.host_status import group_by_host, host_status

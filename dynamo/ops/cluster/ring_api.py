@@ -20,7 +20,7 @@ from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.coordinator.requests import require_client
+from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.hosts import by_host, host_of, hosts_of
 from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeControl, RingChangeStatus
 from dynamo.kernel.rebalance.partition_pull import BYTES_PER_S, KEYS_PER_S

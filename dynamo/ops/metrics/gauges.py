@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from dynamo.kernel.background.runner import Runner
-from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.hosts import by_host, host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.membership import Membership

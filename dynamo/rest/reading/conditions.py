@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dynamo.features.conditions.rules.conditions import Condition, with_guard
 from dynamo.http.request import Request
+from dynamo.kernel.model.conditions import Condition, with_guard
 from dynamo.rest.conditional_requests import is_tag_list, write_condition
 
 OF_WRITES = frozenset((b"if-match", b"if-none-match"))

@@ -1,10 +1,10 @@
-"""The headers that are stored with a file, in the form of `dynamo.kernel.model.metadata`."""
+"""The headers that are stored with a file (`dynamo.kernel.model.formats.metadata`)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from dynamo.kernel.model.metadata import HTTP_MARK
+from dynamo.kernel.model.formats.metadata import HTTP_MARK
 
 STORED = {
     b"cache-control": b"Cache-Control",

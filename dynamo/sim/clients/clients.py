@@ -14,8 +14,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
-from dynamo.features.versioning.rules.file_versions import VERSIONING
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.client import PATIENCE_S, SimulatedClient
 from dynamo.sim.clients.feed_readers import SimulatedReader

@@ -7,7 +7,7 @@ from collections import Counter
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.features.versioning.rules.file_versions import NULL, version_id_of
+from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.sim.clients.races import EXACT
 from dynamo.sim.oracle.operations import name
 from dynamo.sim.oracle.quiescent import QuiescentChecks

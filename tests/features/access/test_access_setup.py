@@ -12,8 +12,9 @@ import pytest
 from twisted.logger import LogEvent, formatEvent
 
 from dynamo.features.access.keys import token_digest
-from dynamo.features.access.rules.entries import ADMIN, FIRST
+from dynamo.features.access.rules.entries import FIRST
 from dynamo.features.access.setup import LATER_S, AccessSetup
+from dynamo.kernel.model.formats.entries import ADMIN
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.logs import hearing
 from tests.support.s3 import S3Cluster

@@ -20,8 +20,8 @@ import attrs
 from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import DynamoError, NoSuchFile, NotReady, PeerUnreachable, PreconditionFailed
-from dynamo.features.versioning.rules.file_versions import VERSIONING
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
+from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.kernel.model.record import RETRY_KEY_BYTES
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan

@@ -20,12 +20,13 @@ from dynamo.features.lifecycle.rules import (
     encode_rules,
 )
 from dynamo.features.lifecycle.task import Lifecycle
-from dynamo.features.object_lock.rules import LEGAL_HOLD
-from dynamo.features.versioning.rules.file_versions import NULL, record_key
 from dynamo.features.versioning.version_changes import change_notes
-from dynamo.kernel.coordinator.requests import Upload, WriteOrder, WriteResult
+from dynamo.kernel.coordinator.requests import Upload, WriteResult
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.upload_names import make_upload_id, marker, parts_prefix
+from dynamo.kernel.model.formats.notes import LEGAL_HOLD
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, parts_prefix
+from dynamo.kernel.model.formats.versions import NULL, record_key
 from tests.support.cluster import Body, TestCluster
 from tests.support.versioned_bucket import STRICT, VersionedBucket
 

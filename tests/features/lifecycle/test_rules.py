@@ -21,8 +21,9 @@ from dynamo.features.lifecycle.rules import (
     expiry_of,
     is_given_up,
 )
-from dynamo.features.versioning.rules.file_versions import DELETE_MARKER, FileVersion
+from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.formats.versions import DELETE_MARKER
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import UNREADABLE, Version
 

@@ -7,12 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.features.object_lock.rules import (
-    LOCK,
-    RETENTION,
     DefaultRetention,
     Retention,
     can_change,
-    can_lock,
     default_retention,
     encode_lock,
     retention_of,
@@ -21,6 +18,8 @@ from dynamo.features.object_lock.rules import (
 from dynamo.features.s3.tag_rules import InvalidTags, decode_tags, encode_tags
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.formats.notes import RETENTION
+from dynamo.kernel.model.formats.versions import LOCK, can_lock
 from dynamo.kernel.model.record import Version
 
 GOVERNED, FIXED = Retention("GOVERNANCE", 100), Retention("COMPLIANCE", 100)

@@ -14,7 +14,7 @@ from dynamo.features.restore import work
 from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
-from dynamo.kernel.coordinator.coordinator import STRICT
+from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.storage.records import accounting
 from tests.features.restore.test_restore import Box
 from tests.support.cluster import API_PORT

@@ -17,7 +17,7 @@ from dynamo.features.s3.xml import answer_error, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
-from dynamo.kernel.model.upload_names import list_key, marker, parts_prefix
+from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
 from tests.support.fake_coordinator import FakeCoordinator
 from tests.support.http import Client, logged_errors, request_bytes
 from tests.support.s3 import BUCKET

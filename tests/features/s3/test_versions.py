@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from dynamo.features.versioning.rules.file_versions import NULL, record_key
+from dynamo.kernel.model.formats.versions import NULL, record_key
 from tests.support.s3 import Answer, S3Cluster, request_of
 
 DAY_S = 2.0

@@ -12,17 +12,13 @@ from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from dynamo.errors import ConcurrentVersions, NoSuchFile, QuorumNotMet, Replaced
-from dynamo.features.versioning.rules.file_versions import NULL, VERSIONING, FileVersion, record_key
+from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.version_changes import change_notes, remove_version
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
-from dynamo.kernel.coordinator.requests import (
-    Attempt,
-    RequestOptions,
-    Upload,
-    WriteResult,
-)
+from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.documents import make_documents, text_of
+from dynamo.kernel.model.formats.versions import NULL, VERSIONING, record_key
 from dynamo.kernel.wire import peer_messages
 from tests.support.cluster import Body, TestCluster
 from tests.support.examples import examples

@@ -12,7 +12,7 @@ import pytest
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.webhooks.sending import WebhookSender
 from dynamo.http import browser_guard
-from dynamo.kernel.coordinator.coordinator import STRICT
+from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.sim.clients.http_client import HttpClient
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.receiver import URL, Receiver, notification, rule

@@ -25,13 +25,8 @@ from dynamo.errors import (
     TooLarge,
 )
 from dynamo.kernel.coordinator.buckets.bucket_closing import OLD_MS
-from dynamo.kernel.coordinator.requests import (
-    Attempt,
-    RequestOptions,
-    Upload,
-    WriteOrder,
-    WriteResult,
-)
+from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
+from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.events import Notice
 from dynamo.kernel.model.bucket import CLOSING, DOCUMENTS_BYTES_MAX, Bucket, BucketProperties

@@ -17,13 +17,8 @@ from dynamo.errors import (
     StorageFull,
 )
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.coordinator.requests import (
-    Defaults,
-    QuorumOptions,
-    RequestOptions,
-    Upload,
-    resolve_options,
-)
+from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions, resolve_options
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import InspectReply
 from tests.kernel.coordinator.test_uploads import stored

@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.errors import NotReady, QuorumNotMet, StorageFault
-from dynamo.features.versioning.rules.file_versions import VERSIONING, record_key
 from dynamo.kernel.coordinator import listing
 from dynamo.kernel.coordinator.requests import Page, RequestOptions
 from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.formats.versions import VERSIONING, record_key
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.wire import peer_messages

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.features.versioning.rules.file_versions import VERSIONING, make_delete_marker
+from dynamo.features.versioning.rules.file_versions import make_delete_marker
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.formats.upload_names import marker, parts_prefix
+from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
-from dynamo.kernel.model.upload_names import marker, parts_prefix
 
 OLD = Bucket("b").create(1, 1000, BucketProperties())
 GONE = OLD.delete(5000 << LOGICAL_BITS)

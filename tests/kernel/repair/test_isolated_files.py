@@ -9,10 +9,10 @@ import pytest
 
 from dynamo.errors import NotReady, QuorumNotMet
 from dynamo.features.access.rules.entries import Right
-from dynamo.features.versioning.rules.file_versions import VERSIONING
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.wire.peer_messages import BucketForward, BucketMerge
 from tests.support.cluster import TestCluster

@@ -20,6 +20,7 @@ from typing import Literal, get_args
 import msgspec
 
 from dynamo.kernel.model.bucket import ENTRY_MARK
+from dynamo.kernel.model.formats.entries import RIGHT_MARK
 
 RightName = Literal["read", "write", "owner"]
 """`read` is to get and list files, `write` is to store and delete them. `owner` is both, and also
@@ -32,10 +33,8 @@ SEALING = ENTRY_MARK + "sealing"
 same time, both are kept. Earlier releases know only one key, which has just this name. So the first
 key is stored under this name too."""
 
-ADMIN = ENTRY_MARK + "admin"
 FIRST = ENTRY_MARK + "first"
 _KEY = ENTRY_MARK + "key/"
-_RIGHT = ENTRY_MARK + "right/"
 
 
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):
@@ -69,7 +68,7 @@ class Right(msgspec.Struct, frozen=True):
     @property
     def entry_name(self) -> str:
         """Return the name of the entry that stores this right."""
-        return f"{_RIGHT}{self.bucket_id.hex()}/{self.key_id}/{self.right}/{self.prefix}"
+        return f"{RIGHT_MARK}{self.bucket_id.hex()}/{self.key_id}/{self.right}/{self.prefix}"
 
 
 _stored_key = msgspec.msgpack.Decoder(StoredKey)
@@ -90,10 +89,10 @@ def right_of(name: str) -> Right | None:
 
     Also return None if the entry cannot be decoded.
     """
-    if not name.startswith(_RIGHT):
+    if not name.startswith(RIGHT_MARK):
         return None
     try:
-        bucket_id, key_id, right, prefix = name.removeprefix(_RIGHT).split("/", 3)
+        bucket_id, key_id, right, prefix = name.removeprefix(RIGHT_MARK).split("/", 3)
         return Right(bytes.fromhex(bucket_id), key_id, msgspec.convert(right, RightName), prefix)
     except (ValueError, msgspec.MsgspecError):
         return None

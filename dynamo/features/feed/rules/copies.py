@@ -7,16 +7,11 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from dynamo.features.lifecycle.rules import EXPIRED
-from dynamo.features.object_lock.rules import RETENTION
-from dynamo.features.versioning.rules.file_versions import (
-    NULL,
-    VERSION_MARK,
-    is_delete_marker,
-    stamp_of,
-)
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.notes import REMOVED, RETENTION
+from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.record import EMPTY, REFUSAL_BYTES, REMOVED, Record, Version
+from dynamo.kernel.model.record import EMPTY, REFUSAL_BYTES, Record, Version
 
 VERSIONS = b"\0" + VERSION_MARK
 """Stands between the name of a file and the id of a version, in the key of the version's record."""

@@ -11,8 +11,8 @@ from typing import Literal
 import msgspec
 
 from dynamo.features.lifecycle.rules import EXPIRED
-from dynamo.features.versioning.rules.file_versions import VERSION_MARK, is_delete_marker
 from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.formats.versions import VERSION_MARK, is_delete_marker
 from dynamo.kernel.model.record import DECIDED, Record
 
 NUMBERS_A_MS = 1000

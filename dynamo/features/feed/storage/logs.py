@@ -27,7 +27,7 @@ from dynamo.features.feed.rules.entries import (
 )
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.storage.files import newest_versions
-from dynamo.features.versioning.rules.file_versions import stamp_of
+from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import row_keys

@@ -12,9 +12,9 @@ from dynamo.features.mirrors.other_store.probing import StoreProber
 from dynamo.features.mirrors.other_store.refusals import StoreRefused, StoreRequest
 from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket, make_payload, xml_in
 from dynamo.features.mirrors.other_store.signing import USUAL_REGION
-from dynamo.features.object_lock.rules import can_lock
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import can_lock
 
 _PROBE_NAME = "dynamo-probe"
 """The name of the uploads that a new mirror begins and aborts."""

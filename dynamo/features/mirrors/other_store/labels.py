@@ -8,8 +8,8 @@ from dynamo.features.deliveries.exchange import TargetAnswer
 from dynamo.features.mirrors.originals import Original
 from dynamo.features.mirrors.other_store.header_text import META, is_same_text, read_text
 from dynamo.features.mirrors.other_store.remote_bucket import Headers, etag_in
-from dynamo.features.versioning.rules.file_versions import NULL
-from dynamo.kernel.model.metadata import HTTP_MARK, shown_meta
+from dynamo.kernel.model.formats.metadata import HTTP_MARK, shown_meta
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version
 
 LABEL = META + b"dynamo-original"

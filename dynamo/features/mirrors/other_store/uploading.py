@@ -32,7 +32,7 @@ from dynamo.features.mirrors.other_store.remote_bucket import (
     xml_in,
 )
 from dynamo.features.s3.tag_rules import tags_of
-from dynamo.kernel.model.parts import PARTS_META
+from dynamo.kernel.model.formats.parts import PARTS_META
 
 PUT_BYTES_MAX = 5 * 1024**3
 """Size of the largest body that AWS takes in one request."""

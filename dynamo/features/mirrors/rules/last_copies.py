@@ -14,7 +14,7 @@ from typing import Literal, NamedTuple
 import attrs
 import msgspec
 
-from dynamo.features.versioning.rules.file_versions import NULL
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 SPOTS_MAX = 16

@@ -18,10 +18,7 @@ from msgspec.structs import replace
 from dynamo.errors import BadRequest
 from dynamo.features.feed.rules.listening import REPLICATION
 from dynamo.features.mirrors.rules.last_copies import Deletes
-from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, BucketProperties
-
-REMOTE_MARK = ENTRY_MARK + "remote/"
-"""Begins the names of the entries that store remotes."""
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
 MIRRORS_MAX = 20
 """Mirrors of one bucket."""

@@ -10,13 +10,13 @@ import msgspec
 from dynamo.errors import BadRequest
 from dynamo.features.access.rules.signature_v4 import CLOCK_S
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
-from dynamo.features.object_lock.rules import LEGAL_HOLD, RETENTION, least_stamp
 from dynamo.features.s3.tag_rules import TAGS, encode_tags
-from dynamo.features.versioning.rules.file_versions import DELETE_MARKER, NULL, is_id, stamp_of
 from dynamo.kernel.model.documents import Document, join_documents
+from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION, least_stamp
+from dynamo.kernel.model.formats.parts import PARTS_META, decode_parts
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, is_id, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.names import check_key
-from dynamo.kernel.model.parts import PARTS_META, decode_parts
 
 HEADERS_BYTES_MAX = 32 * 1024
 """Size of the metadata of a file. No API of this store takes as much."""

@@ -16,10 +16,11 @@ from typing import Literal
 import msgspec
 
 from dynamo.features.s3.tag_rules import TAGS
-from dynamo.features.versioning.rules.file_versions import is_delete_marker
 from dynamo.kernel.model.documents import Document, Documents, join_documents, text_of
+from dynamo.kernel.model.formats.notes import LOCKS, REMOVED
+from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.record import LOCKS, REMOVED, Record, Version
+from dynamo.kernel.model.record import Record, Version
 
 RESOURCE = "dynamo-mirror"
 """The sub-resource of a bucket at which it greets mirrors (GET), and takes their offers (POST)."""

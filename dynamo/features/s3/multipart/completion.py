@@ -40,12 +40,7 @@ from dynamo.features.s3.multipart.pending import (
     store_for_upload,
 )
 from dynamo.features.s3.multipart.rights import require_beginning, require_going_on
-from dynamo.features.s3.multipart.unfinished import (
-    PARTS_MAX,
-    gather,
-    join_chunks,
-    remove_upload,
-)
+from dynamo.features.s3.multipart.unfinished import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.store import (
     READS,
@@ -65,11 +60,12 @@ from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
 from dynamo.http.request_body import BufferedBody
-from dynamo.kernel.coordinator.requests import Attempt, Upload, WriteResult, to_the_end
-from dynamo.kernel.model.metadata import CHECKSUM_MARK, HIDDEN_MARK
-from dynamo.kernel.model.parts import PARTS_META, Part, encode_parts
+from dynamo.kernel.coordinator.client_left import to_the_end
+from dynamo.kernel.coordinator.requests import Attempt, Upload, WriteResult
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
+from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker, split_marker
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
-from dynamo.kernel.model.upload_names import list_key, make_upload_id, marker, split_marker
 from dynamo.rest.parameters import read_attempt
 from dynamo.rest.reading.conditions import OF_WRITES
 

@@ -20,9 +20,9 @@ from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import Documents
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.upload_names import split_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.metadata import CHECKSUM_MARK
-from dynamo.kernel.model.upload_names import split_marker
 from dynamo.rest.object_response import timestamp
 
 _LIST_MAX = 1000

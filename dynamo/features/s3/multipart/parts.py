@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import CallersFault, TooLarge
 from dynamo.features.encryption.rules import NONCE_BYTES, crypt_from
-from dynamo.features.encryption.service import KEY_META, key_kind
+from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.bodies import ObjectBody, SentDigests
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
@@ -32,7 +32,9 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_upload
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, StreamedBody
-from dynamo.kernel.coordinator.requests import Upload, require_client
+from dynamo.kernel.coordinator.client_left import require_client
+from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_attempt
 

@@ -12,10 +12,11 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, ChecksumType
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import READS, WRITES, S3Store
-from dynamo.kernel.coordinator.requests import Attempt, ListEntry, Upload, to_the_end
-from dynamo.kernel.model.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.coordinator.client_left import to_the_end
+from dynamo.kernel.coordinator.requests import Attempt, ListEntry, Upload
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.formats.upload_names import MARKERS, marker, parts_prefix, split_marker
 from dynamo.kernel.model.record import Version
-from dynamo.kernel.model.upload_names import MARKERS, marker, parts_prefix, split_marker
 
 CHECKSUM_META = HIDDEN_MARK + "upload-checksum"
 """Metadata of an upload with the checksum that its client chose: the algorithm and the type."""

@@ -14,7 +14,7 @@ from dynamo.features.access.condition_values import MAKES_NO_OBJECT, show_to_pol
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.kernel.model.metadata import HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
 from dynamo.kernel.model.record import Version
 
 HEADERS_META = HIDDEN_MARK + "upload-headers"

@@ -18,10 +18,11 @@ from blake3 import blake3
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
+from dynamo.kernel.coordinator.client_left import to_the_end
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import ListEntry, RequestOptions, to_the_end
+from dynamo.kernel.coordinator.requests import ListEntry, RequestOptions
+from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
 from dynamo.kernel.model.record import Version
-from dynamo.kernel.model.upload_names import list_key, marker, parts_prefix
 
 PARTS_MAX = 10_000
 _PAGE_MAX = 1000

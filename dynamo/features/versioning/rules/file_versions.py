@@ -1,13 +1,7 @@
 """Files in buckets with versioning, which keep every version until a client deletes it.
 
-Each version is a record of its own, under a key that belongs to the file:
-
-    KEY             the version `null`, which was written while versioning was off or suspended
-    KEY \\0 # ID     any other version
-
-These keys are companions of the file (`dynamo.kernel.ring.ring.position`), so all versions lie on
-the same nodes. IDs sort newest first. A *delete marker* is a version without content. While it is
-the newest version, the file counts as deleted.
+Each version is a record of its own (`dynamo.kernel.model.formats.versions`). While a delete marker
+is the newest version, the file counts as deleted.
 
 No record says which version is the current one. It is the newest, always. So each write stores
 exactly one record: concurrent writes make two versions, and a crash leaves nothing half done.
@@ -19,36 +13,29 @@ from typing import Literal
 
 import attrs
 
-from dynamo.features.object_lock.rules import can_lock
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.versions import (
+    DELETE_MARKER,
+    ID_LENGTH,
+    NULL,
+    STAMP_MAX,
+    VERSION_MARK,
+    VERSIONING,
+    can_lock,
+    is_delete_marker,
+    make_id,
+    stamp_of,
+)
 from dynamo.kernel.model.record import Record, Version, make_draft
-
-VERSIONING = "versioning"
-"""Name of the bucket's document that has the state of versioning."""
 
 Versioning = Literal["", "Enabled", "Suspended"]
 """The state of versioning. It is empty if versioning was never enabled."""
 
-NULL = "null"
-"""Id of the version that lies in the record of the file itself."""
-
-DELETE_MARKER = "::delete-marker"
-"""Metadata that makes a version a delete marker."""
 
 SALT_MAX = (1 << 32) - 1
 """The salt of an id that sorts behind all others with the same stamp."""
 
-VERSION_MARK = b"#"
-"""Begins the names of the companions that are versions."""
-
-_MARK = "\0" + VERSION_MARK.decode()
-_STAMP_MAX = (1 << 64) - 1
-_STAMP_DIGITS = 16
-ID_LENGTH = 24
-"""Length of a version's id: a stamp and a random number, in hexadecimal digits."""
-
-FOLLOWING_ID_LENGTH = ID_LENGTH + _STAMP_DIGITS
-"""Length of an id that `id_behind` has made."""
+_MARK = VERSION_MARK.decode()
 
 
 def versioning_of(properties: BucketProperties) -> Versioning:
@@ -72,21 +59,13 @@ def latest_null(properties: BucketProperties) -> int:
     for document in properties.documents:
         if document.name == VERSIONING and document.text == "Enabled":
             return document.stamp
-    return _STAMP_MAX
+    return STAMP_MAX
 
 
 def null_place(null: Version, latest_null: int) -> int:
     """Return the place of a version `null` in its file's history, the latest possible one if nobody
     can read the version."""
     return null.stamp if null.is_readable else latest_null
-
-
-def make_id(stamp: int, salt: int) -> str:
-    """Return the id of a version that was written at `stamp`.
-
-    `salt` is a random number of 32 bits. It differs for two versions with the same stamp.
-    """
-    return f"{_STAMP_MAX - stamp:016x}{salt:08x}"
 
 
 def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
@@ -101,42 +80,8 @@ def id_behind(base: FileVersion | None, ballot: int = 0) -> str:
     head, tail = plain[:ID_LENGTH], plain[ID_LENGTH:]
     if not tail:
         head = f"{int(head, 16) - 1:0{ID_LENGTH}x}"
-    number = ballot or 1 + (_STAMP_MAX - int(tail, 16) if tail else 0)
-    return f"{head}{_STAMP_MAX - number:016x}"
-
-
-def stamp_of(version_id: str) -> int:
-    """Return the stamp in a version's id."""
-    return _STAMP_MAX - int(version_id[:_STAMP_DIGITS], 16)
-
-
-def is_id(text: str) -> bool:
-    """Return True if `text` can be the id of a version."""
-    if text == NULL:
-        return True
-    is_hexadecimal = all(digit in "0123456789abcdef" for digit in text)
-    return is_hexadecimal and len(text) in (ID_LENGTH, FOLLOWING_ID_LENGTH)
-
-
-def record_key(key: str, version_id: str) -> str:
-    """Return the key of the record that holds a version of the file `key`.
-
-    With an empty id, return the place before the file's newest version.
-    """
-    return key if version_id == NULL else f"{key}{_MARK}{version_id}"
-
-
-def version_id_of(record_key: str) -> str:
-    """Return the id of the version that a record holds, "" if it holds no version."""
-    _, mark, rest = record_key.partition("\0")
-    if not mark:
-        return NULL
-    return rest[1:] if rest.startswith(_MARK[1]) else ""
-
-
-def is_delete_marker(version: Version) -> bool:
-    """Return True if a version only says that the file was deleted."""
-    return DELETE_MARKER in version.meta
+    number = ballot or 1 + (STAMP_MAX - int(tail, 16) if tail else 0)
+    return f"{head}{STAMP_MAX - number:016x}"
 
 
 def make_delete_marker(write: bytes) -> Version:
@@ -202,7 +147,7 @@ class VersionOrder:
         version = next(iter(record.siblings()), None)
         if not rest:
             self._null = version
-        elif not rest.startswith(_MARK[1]):
+        elif not rest.startswith(_MARK):
             found += self.finish()  # Other companions come after all versions.
         elif version is not None:
             version_id = rest[1:]

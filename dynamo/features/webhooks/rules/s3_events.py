@@ -28,7 +28,7 @@ from dynamo.features.webhooks.rules.webhooks import (
     name_upload,
 )
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.parts import etag_of
+from dynamo.kernel.model.formats.parts import etag_of
 
 _encode = msgspec.json.Encoder().encode
 _is_plain = re.compile(r"[A-Za-z0-9_.~/-]*").fullmatch

@@ -13,7 +13,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.features.encryption.rules import NO_NONCE, Crypt, PartsDecryptor, crypt_from
-from dynamo.features.encryption.service import KEY_META, Encryption, default_key
+from dynamo.features.encryption.service import Encryption, default_key
 from dynamo.kernel.coordinator.bodies.uploads import (
     BodyTransfer,
     ChunkTargets,
@@ -23,16 +23,13 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StreamedBody,
 )
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
-from dynamo.kernel.coordinator.requests import (
-    Defaults,
-    QuorumOptions,
-    ReadResult,
-    Upload,
-    require_reachable,
-)
+from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions
+from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.coordinator.write_order import require_reachable
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.parts import PARTS_META, Part, decode_parts, list_size
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
 from dynamo.kernel.model.record import Version
 
 

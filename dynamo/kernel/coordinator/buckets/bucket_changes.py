@@ -33,11 +33,11 @@ from dynamo.errors import (
     Replaced,
     TooLarge,
 )
-from dynamo.features.access.rules.entries import ADMIN
-from dynamo.features.mirrors.rules.mirrors import REMOTE_MARK
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.buckets.bucket_turns import BucketTurns, Derive
-from dynamo.kernel.coordinator.requests import Attempt, Defaults, never_leaves, require_client
+from dynamo.kernel.coordinator.client_left import never_leaves, require_client
+from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, tell_nobody
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import (
@@ -49,6 +49,7 @@ from dynamo.kernel.model.bucket import (
     describe_name,
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits
+from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK
 from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire.peer_messages import (

@@ -20,7 +20,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.requests import Attempt, never_leaves
+from dynamo.kernel.coordinator.client_left import never_leaves
+from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 

@@ -15,10 +15,10 @@ from collections.abc import Iterable
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.kernel.coordinator.requests import Defaults
+from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.wire.peer_messages import BucketSizes, BucketSizesReply
 
@@ -85,7 +85,7 @@ class BucketTotals:
             total = BucketTotal(
                 round(files / seen), round(size / seen), is_settled and files % copies == 0
             )
-            if versioning_of(bucket.properties):
+            if has_versions(bucket.properties):
                 share_shown, is_counted = self._find_shown(bucket.bucket_id)
                 shown, is_exact = round(files * share_shown / seen), total.exact and is_counted
                 total = VersionedTotal(shown, total.bytes, is_exact, total.objects)

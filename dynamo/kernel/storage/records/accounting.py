@@ -42,7 +42,7 @@ import msgspec
 
 from dynamo.errors import Corrupt
 from dynamo.features.deliveries.rules.deliveries import PROGRESS_MARK
-from dynamo.features.versioning.rules.file_versions import VERSION_MARK
+from dynamo.kernel.model.formats.versions import VERSION_MARK
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import row_keys

@@ -25,7 +25,7 @@ import msgspec
 
 from dynamo.errors import Corrupt
 from dynamo.features.versioning import restored_bytes, version_counts
-from dynamo.features.versioning.rules.file_versions import version_id_of
+from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting, bodies, key_index, row_keys, tombstone_index

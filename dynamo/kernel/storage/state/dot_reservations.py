@@ -18,8 +18,8 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import NoSuchBucket, NotReady
-from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts
-from dynamo.kernel.model.reservations import OPEN_MAX, Place, Reservations
+from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
+from dynamo.kernel.model.reservations import OPEN_MAX, Reservations
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import ReserveReply
@@ -63,7 +63,7 @@ class DotReserver:
 
     def reserve(
         self,
-        place: Place,
+        place: RecordId,
         write: bytes,
         context: Context | None,
         *,
@@ -110,7 +110,7 @@ class DotReserver:
 
     def _reserve_dot(
         self,
-        place: Place,
+        place: RecordId,
         write: bytes,
         held: Record,
         context: Context | None,
@@ -140,7 +140,7 @@ class DotReserver:
                 f"A request or record names version {last} of {actor}, which never existed."
             )
 
-    def settle(self, place: Place, held: Record) -> None:
+    def settle(self, place: RecordId, held: Record) -> None:
         """Forget the reservations of a key that its stored record `held` already contains."""
         if self.reservations:
             self.reservations.close_known(place, held)

@@ -16,6 +16,10 @@ HIDDEN_MARK = "::"
 CHECKSUM_MARK = HIDDEN_MARK + "checksum-"
 """Beginning of the name of a checksum. Its algorithm follows."""
 
+KEY_META = "::content-key"
+"""Name of the metadata that marks an encrypted file. It has the kind of the wrapping key, a space,
+and the wrapped content key."""
+
 
 def shown_meta(meta: Mapping[str, str]) -> dict[str, str]:
     """Return the metadata that a client has stored, without that of this store."""

@@ -8,7 +8,6 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import QuorumNotMet, StorageFull
-from dynamo.features.conditions.messages import Outbid
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.quorum.poll import Inquiry
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
@@ -18,8 +17,8 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 class MajorityInquiry(Inquiry[Any]):
     """A question to as few owners as make a majority with those that are `done` already.
 
-    It also ends if an owner is `Outbid`. The request that began at the moment `since` of
-    `WorkInFlight` counts as in progress while any question is open, even after the wait.
+    The request that began at the moment `since` of `WorkInFlight` counts as in progress while any
+    question is open, even after the wait.
     """
 
     def __init__(
@@ -44,10 +43,9 @@ class MajorityInquiry(Inquiry[Any]):
                 costs[name] = (name not in first, name != me, is_away, name < me, name)
         names: Sequence[str] = sorted(costs, key=costs.__getitem__)
         Inquiry.__init__(self, ask, names, 0, pace)
-        self.outbid: Outbid | None = None
 
     async def run(self, operation: str, until: float) -> None:
-        """Return when a majority has answered, or an owner is outbid.
+        """Return when a majority has answered.
 
         `operation` names the request in errors. Raises `QuorumNotMet` and `StorageFull`.
         """
@@ -67,8 +65,6 @@ class MajorityInquiry(Inquiry[Any]):
 
     def note_answer(self, name: str, answer: Any) -> None:
         self.answers[name] = answer
-        if type(answer) is Outbid:
-            self.outbid = answer
         self._in_flight.leave(self._since)
 
     def note_error(self, name: str, error: BaseException) -> None:
@@ -76,7 +72,7 @@ class MajorityInquiry(Inquiry[Any]):
         self._in_flight.leave(self._since)
 
     def is_enough(self) -> bool:
-        return self.outbid is not None or self.suffice(self.answers.keys())
+        return self.suffice(self.answers.keys())
 
     def suffice(self, names: Set[str]) -> bool:
         return self._quorum.is_met(self._known.union(names))

@@ -1,4 +1,4 @@
-"""Conditions of writes, such as `If-Match`, and how a record remembers that one did not hold."""
+"""The condition of a write, such as `If-Match`. `dynamo.features.conditions` decides on it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Literal
 
 import attrs
 
-from dynamo.kernel.model.record import REFUSAL_BYTES, Record, Version
+from dynamo.kernel.model.record import Version
 
 Refusal = Literal["differs", "missing"]
 """The reason why a condition does not hold: the file is not as the client expects, or there is none
@@ -16,8 +16,6 @@ although the condition needs one."""
 Condition = Callable[[Version | None], Refusal | None]
 """A function that gets the current version of a file, or None, and returns None if the write may
 happen. It must not look at the version's content."""
-
-_MARKS: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
 
 @attrs.frozen
@@ -42,18 +40,3 @@ def with_guard(condition: Condition | None, guard: Guard | None) -> Condition | 
     if condition is None or guard is None:
         return condition or guard
     return lambda current: guard(current) or condition(current)
-
-
-def if_absent(current: Version | None) -> Refusal | None:
-    """Allow a write only if there is no file."""
-    return None if current is None else "differs"
-
-
-def refusal_id(write: bytes, refusal: Refusal) -> bytes:
-    """Return the id under which `Record.replaced` remembers that a request was refused."""
-    return _MARKS[refusal] + write[: REFUSAL_BYTES - 1]
-
-
-def earlier_refusal(record: Record, write: bytes) -> Refusal | None:
-    """Return why another try of a request was refused, or None if the record knows of none."""
-    return next((each for each in _MARKS if refusal_id(write, each) in record.replaced), None)

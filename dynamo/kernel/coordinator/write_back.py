@@ -13,12 +13,12 @@ from collections.abc import Callable, Container, Mapping, Sequence
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.features.conditions.majority import MajorityInquiry
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX
+from dynamo.kernel.coordinator.majority import MajorityInquiry
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import fetch_contents
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.coordinator.requests import QuorumOptions
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.peers.transfer import deliver_record
