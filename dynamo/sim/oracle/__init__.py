@@ -102,8 +102,7 @@ class Oracle:
 
     @property
     def excused(self) -> Counter[str]:
-        """Return how many violations were excused, by reason. docs/TESTING.md explains the
-        reasons."""
+        """Return how many violations were excused, by reason (docs/internals/simulator.md)."""
         return self.live.excused
 
     @property

@@ -153,5 +153,6 @@ INVARIANTS: dict[str, Description] = {
 """What every run must keep, by the name that reports use.
 
 *At rest* means that all faults are over, all nodes are up, and the cluster has settled
-(`Oracle.settled`). docs/TESTING.md says when each check runs, and which violations are excused.
+(`Oracle.settled`). docs/internals/simulator.md says when each check runs, and which violations are
+excused.
 """
