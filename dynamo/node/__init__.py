@@ -18,10 +18,10 @@ from typing import Any
 
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation, prepare
+from dynamo.kernel.assembly.directory_opening import open_directory
+from dynamo.kernel.assembly.limits import OPEN_FILES, raise_open_files
 from dynamo.kernel.storage.disk.disk import OpenDisk
-from dynamo.node.directory_opening import open_directory
 from dynamo.node.node import Node
-from dynamo.node.shared_limits import OPEN_FILES, raise_open_files
 from dynamo.runtime.worker_threads import Run, run_here
 
 __all__ = ["Node", "makeNode", "raise_open_files"]

@@ -13,7 +13,7 @@ from dynamo.config import Address, Config
 from dynamo.features.access.gate import Gate, without_operators
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import AccessCheck, Site
-from dynamo.node.shared_limits import SharedLimits
+from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.node.wiring import guard_api, guard_buckets
 
 BACKLOG = 1024

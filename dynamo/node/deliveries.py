@@ -12,9 +12,9 @@ from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.webhooks.sending import Webhooks
+from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.node.parts import NodeParts
 
 
 def build_deliveries(parts: NodeParts, coordinator: Coordinator, feed: Feed) -> DeliveryService:

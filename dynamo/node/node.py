@@ -28,6 +28,18 @@ from dynamo.http.browser_guard import only_members
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.site import Site
 from dynamo.http.spool import Spool
+from dynamo.kernel.assembly.background_tasks import BackgroundTasks
+from dynamo.kernel.assembly.certificates import (
+    FileCertificate,
+    IssuedCertificate,
+    client_certificate,
+    member_certificate,
+    takes_plain,
+)
+from dynamo.kernel.assembly.data_directory import check_directory, notice_copy
+from dynamo.kernel.assembly.limits import OPEN_FILES, SharedLimits
+from dynamo.kernel.assembly.parts import NodeParts
+from dynamo.kernel.assembly.upkeep import build_upkeep
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.gossip.codec import NONCE_BYTES, GossipCodec
@@ -41,6 +53,7 @@ from dynamo.kernel.membership.layout.ring_changes import RingChanges
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
+from dynamo.kernel.metrics import Gauge, Metrics
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.peers.batch_queue import BatchQueue
@@ -72,14 +85,6 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
 from dynamo.log import make_logger
-from dynamo.node.background_tasks import BackgroundTasks
-from dynamo.node.certificates import (
-    FileCertificate,
-    IssuedCertificate,
-    client_certificate,
-    member_certificate,
-    takes_plain,
-)
 from dynamo.node.client_ports import (
     BACKLOG,
     ClientPorts,
@@ -88,13 +93,8 @@ from dynamo.node.client_ports import (
     listen_alone,
     within,
 )
-from dynamo.node.data_directory import check_directory, notice_copy
 from dynamo.node.deliveries import build_deliveries
 from dynamo.node.greeting import greet, warn_of_doubts
-from dynamo.node.parts import NodeParts
-from dynamo.node.self_check import SelfCheck, build_processes
-from dynamo.node.shared_limits import OPEN_FILES, SharedLimits
-from dynamo.node.upkeep import build_upkeep
 from dynamo.node.wiring import (
     build_apis,
     build_audit,
@@ -106,9 +106,9 @@ from dynamo.node.wiring import (
     build_streams,
 )
 from dynamo.ops.events.journal import Journal, follow_ring
-from dynamo.ops.metrics.counters import Gauge, Metrics
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.rules.snapshot import CertificateUse
+from dynamo.ops.problems.self_check import SelfCheck, build_processes
 from dynamo.ops.room.store import RoomStore
 from dynamo.ops.room.watch import RoomWatch
 from dynamo.runtime.pause_detector import PauseDetector

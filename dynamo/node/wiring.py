@@ -37,6 +37,7 @@ from dynamo.features.versioning.api import VersionsApi
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Audit
+from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
@@ -51,6 +52,7 @@ from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import RingChangeControl
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.peers.chunk_keeper import ChunkKeeper
@@ -58,8 +60,6 @@ from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.log import LogFile
 from dynamo.node.greeting import warnings
-from dynamo.node.parts import NodeParts
-from dynamo.node.self_check import SelfCheck
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.cluster.operator_api import OperatorApi
@@ -69,9 +69,9 @@ from dynamo.ops.events.cluster_watch import ClusterWatch
 from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.events.journal import Journal
-from dynamo.ops.metrics.counters import Metrics
 from dynamo.ops.metrics.gauges import status
 from dynamo.ops.problems.api import ProblemsApi
+from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.rest.forms_api import FormsApi
 from dynamo.rest.objects_api import ObjectsApi
 from dynamo.rest.openapi_api import OpenApi

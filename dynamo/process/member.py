@@ -27,11 +27,11 @@ from dynamo.features.multicore.passing.owners import OwnerFinder
 from dynamo.features.multicore.passing.receiver import RequestReceiver
 from dynamo.features.multicore.passing.sender import RequestSender
 from dynamo.features.multicore.ports import listen_shared, with_free_port
+from dynamo.kernel.assembly.data_directory import OutOfRing
+from dynamo.kernel.assembly.directory_opening import note_suspicion
+from dynamo.kernel.assembly.limits import return_free_memory
 from dynamo.kernel.hosts import host_of, index_of
 from dynamo.node import Node
-from dynamo.node.data_directory import OutOfRing
-from dynamo.node.directory_opening import note_suspicion
-from dynamo.node.shared_limits import return_free_memory
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node
 from dynamo.process.restart import RESTART_S, Restarter

@@ -33,7 +33,7 @@ SPEAKING = (
         "if False:",
     ),
     Edit(
-        "dynamo.node.background_tasks:BackgroundTasks._step_as_member",
+        "dynamo.kernel.assembly.background_tasks:BackgroundTasks._step_as_member",
         "return self._view.joined and await step()",
         "return await step()",
     ),

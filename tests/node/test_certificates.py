@@ -35,10 +35,7 @@ from dynamo.config.client_certificates import client_authorities, issue
 from dynamo.config.first_start import Preparation
 from dynamo.http.connections import Connections
 from dynamo.http.optional_tls import ONLY_TLS, SILENT_S, OptionalTls
-from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.peers.member_tls import MemberDialler, MemberTls
-from dynamo.kernel.wire.member_certificates import authority, certified_name
-from dynamo.node.certificates import (
+from dynamo.kernel.assembly.certificates import (
     LOOK_S,
     RENEW_S,
     BadCertificate,
@@ -47,6 +44,9 @@ from dynamo.node.certificates import (
     member_certificate,
     takes_plain,
 )
+from dynamo.kernel.gossip.swim.member import MemberRecord
+from dynamo.kernel.peers.member_tls import MemberDialler, MemberTls
+from dynamo.kernel.wire.member_certificates import authority, certified_name
 from tests.support.logs import hearing
 
 NOW = datetime.now(UTC).timestamp()

@@ -17,11 +17,11 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import formatEvent
 
 from dynamo.errors import PeerUnreachable
+from dynamo.kernel.assembly.data_directory import notice_copy
 from dynamo.kernel.membership.duplicate_node import TIED_S, DuplicateNodeCheck, must_yield
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.node.data_directory import notice_copy
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import Drive
 from tests.support.logs import hearing

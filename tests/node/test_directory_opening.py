@@ -13,6 +13,7 @@ import pytest
 
 from dynamo.config import Config, load
 from dynamo.errors import DynamoError
+from dynamo.kernel.assembly.directory_opening import note_suspicion, open_directory
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
@@ -20,7 +21,6 @@ from dynamo.kernel.storage.disk.disk import LocalDisk
 from dynamo.kernel.storage.salvage import inspection
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.node.directory_opening import note_suspicion, open_directory
 from dynamo.runtime.worker_threads import run_here
 from tests.support.damage import overwrite, page_with
 from tests.support.disk import BUCKET_ID, build_records, draft, now

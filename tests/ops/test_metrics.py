@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from dynamo.kernel.metrics import SECONDS, Gauge, Metrics
 from dynamo.kernel.wire.traffic import TrafficReport
-from dynamo.ops.metrics.counters import SECONDS, Gauge, Metrics
 
 
 def scraped(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:

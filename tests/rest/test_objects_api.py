@@ -500,7 +500,11 @@ def test_unknown_paths_are_not_found(client: Client, path: str) -> None:
 def test_every_error_has_a_status() -> None:
     """An error class without an entry has the status of its base class. Errors that end the start
     of a node never reach a client."""
-    at_start = ("dynamo.config.schema", "dynamo.node.certificates", "dynamo.node.data_directory")
+    at_start = (
+        "dynamo.config.schema",
+        "dynamo.kernel.assembly.certificates",
+        "dynamo.kernel.assembly.data_directory",
+    )
     pending: list[type[BaseException]] = [DynamoError]
     while pending:
         kind = pending.pop()

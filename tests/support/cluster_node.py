@@ -19,6 +19,7 @@ from dynamo.config.first_start import Preparation
 from dynamo.errors import PeerUnreachable
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
+from dynamo.kernel.metrics import KINDS
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import Layout
@@ -31,7 +32,6 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.node import Node
-from dynamo.ops.metrics.counters import KINDS
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine

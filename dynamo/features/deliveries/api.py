@@ -15,7 +15,7 @@ from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.ops.metrics.counters import Gauge
+from dynamo.kernel.metrics import Gauge
 
 _LABELS = ("kind", "target")
 

@@ -22,6 +22,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of, hosts_of, index_of
 from dynamo.kernel.interfaces import MemberStatus, RingChangeControl, RingChangeStatus
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -43,7 +44,6 @@ from dynamo.ops.cluster.operator_json import (
     RoomJson,
 )
 from dynamo.ops.cluster.ring_api import change_json
-from dynamo.ops.metrics.counters import Metrics
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.rest.object_response import timestamp
 

@@ -10,6 +10,7 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.hosts import by_host, host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
 from dynamo.kernel.quorum.counting import majority
@@ -26,7 +27,6 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.ops.cluster.host_status import host_statuses
-from dynamo.ops.metrics.counters import Gauge
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import Partitions, Snapshot
 

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import DynamoError
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
 from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
 from dynamo.log import make_logger
 from dynamo.ops.cluster.operator_json import (
@@ -19,7 +20,6 @@ from dynamo.ops.cluster.operator_json import (
     RoomJson,
     RoomSampleJson,
 )
-from dynamo.ops.metrics.counters import Gauge
 from dynamo.ops.room.rules import DAY_S, MemberDisk, find_capacity
 from dynamo.ops.room.store import RoomStore, usable_bytes
 from dynamo.rest.object_response import timestamp

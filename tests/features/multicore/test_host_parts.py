@@ -22,9 +22,9 @@ from dynamo.features.multicore import directories, ports
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.member_settings import member_config
 from dynamo.features.multicore.metrics_pages import join_pages
+from dynamo.kernel.metrics import Gauge, Metrics
 from dynamo.kernel.peers.member_tls import certified_names
 from dynamo.kernel.wire.member_certificates import certified_name
-from dynamo.ops.metrics.counters import Gauge, Metrics
 from tests.support.processes import free_ports
 
 MIB = 1 << 20

@@ -10,11 +10,13 @@ import attrs
 from dynamo.config import Config
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.feed.rules.listening import is_listened
+from dynamo.kernel.assembly.upkeep import Upkeep
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell
 from dynamo.kernel.interfaces import RingChangeControl
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
@@ -25,8 +27,6 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
-from dynamo.node.upkeep import Upkeep
-from dynamo.ops.metrics.counters import Metrics
 
 
 @attrs.frozen(kw_only=True)

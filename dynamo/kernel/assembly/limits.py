@@ -22,8 +22,8 @@ from dynamo.http.errors import answer_error
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
 from dynamo.http.spool import Spool
+from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
-from dynamo.ops.metrics.counters import Gauge
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 

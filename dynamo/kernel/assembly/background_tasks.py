@@ -15,6 +15,7 @@ from dynamo.features.conditions.take_over import ProposalTakeOver
 from dynamo.features.feed.trimming import LogTrimming
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.task import LOOKS_A_DAY, Lifecycle
+from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.background.runner import Runner, Task
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.interfaces import Liveness
@@ -36,7 +37,6 @@ from dynamo.kernel.repair.tombstone_collector import TombstoneCollector
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.node.parts import NodeParts
 from dynamo.ops.metrics.gauges import crowded
 
 LOOK_S = 1.0

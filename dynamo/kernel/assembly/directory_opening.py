@@ -20,6 +20,7 @@ from dynamo.config import Config
 from dynamo.config.verbatim import note_verbatim
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.features.multicore.other_parts import is_missed_by_others
+from dynamo.kernel.assembly.data_directory import check_owner
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.actors import node_of, random_epoch
 from dynamo.kernel.storage.disk.disk import HELD_BYTES, LocalDisk
@@ -38,7 +39,6 @@ from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REM
 from dynamo.kernel.storage.state.store_format import check_format, format_in
 from dynamo.kernel.wire.row_codec import LAYOUT, REMEMBERED
 from dynamo.log import make_logger
-from dynamo.node.data_directory import check_owner
 
 STORE, RUN = b"store", b"run"
 """The rows of `meta` with the two random texts of the label

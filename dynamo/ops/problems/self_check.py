@@ -20,6 +20,9 @@ from dynamo import __version__
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.multicore.host_problems import HostProblems
 from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.kernel.assembly.background_tasks import BackgroundTasks
+from dynamo.kernel.assembly.certificates import FileCertificate, IssuedCertificate
+from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, problem_began, problem_ended
 from dynamo.kernel.gossip.swim.member import Liveness
@@ -28,14 +31,11 @@ from dynamo.kernel.interfaces import Replica, RingChangeStatus
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peers import PeerState
+from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.log import make_logger, write_error
-from dynamo.node.background_tasks import BackgroundTasks
-from dynamo.node.certificates import FileCertificate, IssuedCertificate
-from dynamo.node.parts import NodeParts
 from dynamo.ops.background_api import adopt_pauses
-from dynamo.ops.metrics.counters import Gauge
 from dynamo.ops.metrics.gauges import look_at_members, transfer_gauges
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.disk_rules import disk_problems

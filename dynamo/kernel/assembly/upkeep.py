@@ -11,6 +11,7 @@ from dynamo.config import Config
 from dynamo.kernel.background.runner import Runner, Task
 from dynamo.kernel.events import Tell, tell_nobody
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
@@ -18,7 +19,6 @@ from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.state.node_state import BucketTable
-from dynamo.ops.metrics.counters import Metrics
 
 
 class Upkeep:
