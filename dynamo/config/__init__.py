@@ -9,22 +9,19 @@ the key, the problem and what would be right. `conf/node.yaml` explains every ke
 """
 
 from dynamo.config.parsing import build
-from dynamo.config.schema import (
+from dynamo.config.schema import Config, ConfigError, LifecycleConfig, LogConfig
+from dynamo.config.yaml_file import load
+from dynamo.kernel.settings import (
     Address,
     AdvertiseConfig,
     ClusterConfig,
-    Config,
-    ConfigError,
     GossipConfig,
-    LifecycleConfig,
     LimitsConfig,
     ListenConfig,
-    LogConfig,
     NodeConfig,
     RepairConfig,
     ReplicationConfig,
 )
-from dynamo.config.yaml_file import load
 
 __all__ = [
     "Address",

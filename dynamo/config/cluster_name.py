@@ -15,9 +15,10 @@ from collections.abc import Sequence
 import msgspec
 
 from dynamo.config.first_start import other_seeds, with_secret
-from dynamo.config.schema import Address, ClusterConfig, Config
+from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.seed_inquiry import is_certified_by, open_cluster_name
+from dynamo.kernel.settings import Address, ClusterConfig
 from dynamo.kernel.wire.member_certificates import authority
 
 ADOPTED = "adopted_name"

@@ -11,8 +11,9 @@ from pathlib import Path
 from shlex import quote
 
 from dynamo.config.first_start import Preparation
-from dynamo.config.schema import ClusterConfig, Config, GossipConfig, ReplicationConfig
+from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
+from dynamo.kernel.settings import ClusterConfig, GossipConfig, ReplicationConfig
 
 _SHARED = {
     "cluster.name": ClusterConfig().name,

@@ -13,10 +13,11 @@ from itertools import count, filterfalse
 from pathlib import Path
 from typing import Any
 
-from dynamo.config.schema import Address, Config
+from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder, give_to_owner_of
 from dynamo.config.yaml_file import resolve
 from dynamo.config.yaml_text import parse, read_text, write_text
+from dynamo.kernel.settings import Address
 
 PORTS = ("api", "cluster", "s3")
 """The ports that other machines use. `listen.admin` stays as the operator has set it."""

@@ -20,10 +20,11 @@ import attrs
 import msgspec
 
 from dynamo.config.client_certificates import client_authorities
-from dynamo.config.schema import Address, Config, ConfigError
+from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
 from dynamo.config.seed_inquiry import SeedNews, ask_seeds
+from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import authority
 
 MEMBERS = "members.pem"

@@ -16,7 +16,8 @@ from typing import Any
 import msgspec
 
 from dynamo.config.environment import locate
-from dynamo.config.schema import Address, Config, ConfigError
+from dynamo.config.schema import Config, ConfigError
+from dynamo.kernel.settings import Address
 
 _WHY = {
     errno.EADDRINUSE: "is in use by another process; if that is not this node, use another port",

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from dynamo.config.cores import count_cores, find_memory_limit
-from dynamo.config.schema import Address, Config, ConfigError, LimitsConfig, MemberTlsConfig
+from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import (
     ADDRESS_SYNTAX,
     MEMORY_BYTES_MIN,
@@ -33,6 +33,7 @@ from dynamo.config.validation import (
 )
 from dynamo.config.webhooks import read_webhooks
 from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.kernel.settings import Address, LimitsConfig, MemberTlsConfig
 from dynamo.text.text import has_variable
 from dynamo.text.values import Misread, describe_type, read_values
 

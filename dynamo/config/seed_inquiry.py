@@ -16,7 +16,7 @@ from typing import TypeVar
 
 import attrs
 
-from dynamo.config.schema import Address
+from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import certified_name
 
 PATIENCE_S = 3.0

@@ -16,7 +16,7 @@ from typing import Any
 
 import attrs
 
-from dynamo.config.schema import Config, ConfigError, GossipConfig, ReplicationConfig
+from dynamo.config.schema import Config, ConfigError
 from dynamo.features.multicore.member_settings import PORT_STEP, member_config
 from dynamo.kernel.gossip.swim.member import (
     IDENTITY_MAX,
@@ -26,6 +26,7 @@ from dynamo.kernel.gossip.swim.member import (
     validation_error,
 )
 from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.kernel.settings import GossipConfig, ReplicationConfig
 from dynamo.text.text import has_variable
 from dynamo.text.values import Misread
 

@@ -8,11 +8,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from dynamo.config.schema import ConfigError, Seconds
+from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import read_secret
 from dynamo.config.validation import NOT_REPLACED, misread, shown
 from dynamo.features.deliveries.rules.addresses import parse_url
 from dynamo.features.webhooks.rules.webhooks import Webhook
+from dynamo.kernel.settings import Seconds
 from dynamo.text.pem import read_certificates
 from dynamo.text.text import has_variable
 from dynamo.text.values import Misread, describe_type, read_values

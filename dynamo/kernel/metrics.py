@@ -5,7 +5,7 @@ Numbers come from three sources:
 - Rare events are counted by prometheus-client, in a registry of this node's own.
 - Events that happen with every request are counted in plain dictionaries, because prometheus-client
   takes a lock for each count. They become metrics when Prometheus asks.
-- Gauges, such as the number of objects, are read when Prometheus asks (`node_metrics.readings`).
+- Gauges, such as the number of objects, are read when Prometheus asks (`Metrics.add_gauges`).
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ Readings = Callable[[], Iterable[Gauge]]
 class Metrics:
     """All metrics of one node. Its parts report events by calling the methods."""
 
-    def __init__(self, readings: Readings) -> None:
+    def __init__(self) -> None:
         self._registry = CollectorRegistry()
         self._repairs = Counter(
             "dynamo_read_repairs", "Stale replicas updated after a read", registry=self._registry
@@ -88,6 +88,9 @@ class Metrics:
         self._outcomes: dict[tuple[str, str], int] = {}
         self._traffic = TrafficMeter(SECONDS)
         self._registry.register(_FunctionCollector(self._counted))
+
+    def add_gauges(self, readings: Readings) -> None:
+        """Add the gauges that `readings()` returns whenever Prometheus asks."""
         self._registry.register(_FunctionCollector(lambda: map(_family, readings())))
 
     def request_answered(self, route: str, method: str, status: int, seconds: float) -> None:

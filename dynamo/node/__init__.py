@@ -3,9 +3,8 @@
 The caller passes in the reactor, the random numbers, the wall clock and the disk, so that tests and
 the simulator can replace them.
 
-`node.Node` builds the storage first, then the cluster, the coordinator and the APIs. `wiring`
-builds the coordinator and the APIs for it, and `background_tasks` everything that runs in the
-background.
+`node.py` is the service. `dynamo.kernel.assembly` builds its kernel, `features.py` its features,
+`ops.py` what operators see, and `client_ports.py` the servers for clients.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from typing import Any
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation, prepare
 from dynamo.kernel.assembly.directory_opening import open_directory
+from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.limits import OPEN_FILES, raise_open_files
 from dynamo.kernel.storage.disk.disk import OpenDisk
 from dynamo.node.node import Node
@@ -48,4 +48,13 @@ def makeNode(
     """
     preparation = preparation or prepare(config, os.urandom)
     open_disk = open_disk or partial(open_directory, preparation.config, reactor)
-    return Node(preparation, reactor, rng, os.urandom, wall_clock, open_disk, aside, open_files)
+    env = Environment(
+        reactor=reactor,
+        rng=rng,
+        random_bytes=os.urandom,
+        wall_clock=wall_clock,
+        open_disk=open_disk,
+        in_thread=aside,
+        open_files=open_files,
+    )
+    return Node(preparation, env)

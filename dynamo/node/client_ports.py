@@ -11,30 +11,11 @@ from twisted.internet.task import deferLater
 
 from dynamo.config import Address, Config
 from dynamo.features.access.gate import Gate, without_operators
+from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
+from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import AccessCheck, Site
 from dynamo.kernel.assembly.limits import SharedLimits
-from dynamo.node.wiring import guard_api, guard_buckets
-
-BACKLOG = 1024
-"""Connections that may wait to be accepted. If there are more, the client's system tries again
-after a second."""
-
-
-def listen_alone(reactor: Any, address: Address, factory: Any, backlog: int) -> Any:
-    """Listen on a port that no other process uses. Raise `CannotListenError` if one does."""
-    return reactor.listenTCP(address.port, factory, backlog=backlog, interface=address.host)
-
-
-async def finish_site(site: Site, seconds: float, reactor: Any) -> None:
-    """Let the requests on one port finish, but abort them after so many seconds."""
-    await within(site.finish(), seconds, reactor)
-    site.abort()
-
-
-async def within(done: Deferred[None], seconds: float, reactor: Any) -> None:
-    """Wait for `done`, but no longer than so many seconds."""
-    await done.addTimeout(seconds, reactor, lambda result, seconds: None)
 
 
 @attrs.define(eq=False)
@@ -101,3 +82,22 @@ def client_sites(
     if config.listen.s3 is not None and s3 is not None:
         sites.append((config.listen.s3, sharing.serve_s3(s3, *observers, guard_buckets(config))))
     return sites
+
+
+def guard_api(config: Config) -> Guard:
+    """Return the guard of the API port, which refuses requests from web pages of other sites."""
+    apis, s3 = _client_ports(config)
+    return guard_clients(config.host_names, s3 - apis)
+
+
+def guard_buckets(config: Config) -> Guard:
+    """Return the guard of the S3 port, which refuses requests for other hosts."""
+    apis, s3 = _client_ports(config)
+    return guard_s3(config.host_names, apis - s3)
+
+
+def _client_ports(config: Config) -> tuple[set[str], set[str]]:
+    """Return the ports of the node's own API and those of S3, with a colon as in a Host header."""
+    listen, advertise = config.listen, config.advertise
+    apis = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
+    return apis, {f":{port.port}" for port in (listen.s3, advertise.s3) if port}

@@ -19,7 +19,8 @@ def scraped(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], f
 
 def test_requests_are_counted_by_route_and_duration() -> None:
     """A histogram bucket counts all requests that took as long as its bound or less."""
-    metrics = Metrics(lambda: [Gauge("hints", {("n2",): 3}, ("target",))])
+    metrics = Metrics()
+    metrics.add_gauges(lambda: [Gauge("hints", {("n2",): 3}, ("target",))])
     for status, seconds in ((200, SECONDS[0]), (200, 0.3), (404, 99.0)):
         metrics.request_answered("/a", "GET", status, seconds)
     metrics.request_answered("/b", "PUT", 200, 0.0)
@@ -36,7 +37,7 @@ def test_requests_are_counted_by_route_and_duration() -> None:
 
 
 def test_operations_are_counted_by_outcome() -> None:
-    metrics = Metrics(list)
+    metrics = Metrics()
     for outcome in ("ok", "ok", "failed"):
         metrics.operation_ended("read", outcome)
     metrics.operation_ended("repair", "ok")
@@ -50,7 +51,7 @@ def test_operations_are_counted_by_outcome() -> None:
 def test_the_traffic_is_that_of_buckets_and_files() -> None:
     """Requests of operators and peers do not count. Those that an overloaded node refuses have no
     route, and count as failures."""
-    metrics = Metrics(list)
+    metrics = Metrics()
     assert metrics.traffic(0.0) == TrafficReport(0.0, None, 0)
     for route in ("/v1/buckets/<bucket>/objects/<rest:key>", "/create/file/"):
         metrics.request_answered(route, "PUT", 200, 0.004)

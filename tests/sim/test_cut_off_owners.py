@@ -41,7 +41,7 @@ class Divided:
         return self.world.node(self.here).view.layout.stage
 
     def changes(self, name: str) -> Any:
-        return self.world.node(name)._parts.ring_changes
+        return self.world.node(name).changing
 
     def go_on(self) -> None:
         self.world.node(self.last).background.runner.resume("transfer")

@@ -45,7 +45,7 @@ class Leaving:
 
     def leave(self, name: str) -> None:
         """Take a node out of the ring, and stop it when it is out."""
-        self.cluster.run(self.cluster.nodes[name]._parts.ring_changes.leave())
+        self.cluster.run(self.cluster.nodes[name].changing.leave())
         self.until_out(name)
         self.cluster.nodes[name].kill()
 
@@ -105,8 +105,8 @@ def test_a_leave_waits_for_a_member_that_dies_before_others_have_its_files(retur
     world = Leaving(copies=1)
     cluster, (first, second, _, _, at) = world.cluster, world.ranking
     cluster.nodes[second].background.runner.pause("transfer")
-    changes = cluster.nodes[at]._parts.ring_changes
-    cluster.run(cluster.nodes[first]._parts.ring_changes.leave())
+    changes = cluster.nodes[at].changing
+    cluster.run(cluster.nodes[first].changing.leave())
     cluster.until(lambda: cluster.nodes[at].view.layout.stage == "coming", "it is leaving")
     cluster.nodes[first].kill()
     cluster.nodes[second].background.runner.resume("transfer")

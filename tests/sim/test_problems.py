@@ -101,13 +101,13 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
     node.background.runner.pause("scrub")
     assert told(world, "n1")["task_paused"].about == "scrub"
     assert node.self_check.why_not_ready() is None
-    node._disk.health.note("store", StorageFault("It burns."))
+    node.kernel.storage.disk.health.note("store", StorageFault("It burns."))
     why = node.self_check.why_not_ready()
     assert why is not None
     assert why.says == "The disk of n1 fails: It burns."
-    node._disk.health._last.clear()
+    node.kernel.storage.disk.health._last.clear()
     answer: Deferred[None] = Deferred()
-    monkeypatch.setattr(node._disk, "check", lambda: answer)
+    monkeypatch.setattr(node.kernel.storage.disk, "check", lambda: answer)
     world.run_for(LOOK_S + HANGS_S + 1)
     assert "disk_hangs" in told(world, "n1")
     answer.callback(None)

@@ -31,7 +31,7 @@ class Switching:
         self.others = [leaver, *self.owners, self.reader]
         put(self.world, self.reader, "k", b"x")
         self.world.node(self.late).background.runner.pause("transfer")
-        finish(self.world, self.world.node(leaver)._parts.ring_changes.leave())
+        finish(self.world, self.world.node(leaver).changing.leave())
         self.world.run_for(1.0)
         asked: list[Any] = []
         self._released: Deferred[None] = Deferred()
@@ -114,7 +114,7 @@ def test_the_new_owner_gets_the_last_writes_of_a_hindered_member(source_is: str)
     make_bucket(world, quorum="strict", n=1, r=1, w=1)
     source, new, _, hindered = world.node("n1").view.ring.ranking(0)
     world.hosts[hindered].drive.full, world.hosts[hindered].drive.has_reserve = True, False
-    Deferred.fromCoroutine(world.node(source)._parts.ring_changes.leave())
+    Deferred.fromCoroutine(world.node(source).changing.leave())
     world.run_for(2.5)
     put(world, hindered, "early", b"x")
     if source_is == "slow":

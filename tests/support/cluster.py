@@ -551,7 +551,7 @@ class GossipCluster(TestCluster):
             node.startService()
         else:
             node.build()
-            node.join()
+            node.kernel.join()
             node.report_transfers()
 
     def _describe(self) -> str:

@@ -17,11 +17,12 @@ from twisted.python.failure import Failure
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation
 from dynamo.errors import PeerUnreachable
+from dynamo.kernel.assembly.cluster import ClusterParts
+from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
 from dynamo.kernel.metrics import KINDS
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import Disk
@@ -286,6 +287,21 @@ class ScriptedView:
         )
 
 
+class LinkedCluster(ClusterParts):
+    """The cluster of a `TestNode`. It has direct links to its peers, and gossip only if wanted."""
+
+    def __init__(self, node: TestNode, *arguments: Any) -> None:
+        self._node, self.speaks = node, node.speaks
+        super().__init__(*arguments)
+
+    def _build_view(self) -> Any:
+        cluster = self._node.cluster
+        return super()._build_view() if cluster.gossips else ScriptedView(cluster, self._node.name)
+
+    def remote(self, name: str, address: str) -> Any:
+        return FarPeer(self._node, name, address)
+
+
 class TestNode(Node):
     """A process of a `TestCluster`.
 
@@ -316,26 +332,28 @@ class TestNode(Node):
         self.reactor = Reactor(machine)
         self._speaks, self.speaks = speaks, speaks or SPEAKS
         rng = Random(cluster.rng.random())
-        super().__init__(
-            Preparation(config),
-            self.reactor,
-            rng,
-            rng.randbytes,
-            cluster.wall,
-            partial(drive.open, self.reactor),
+        env = Environment(
+            reactor=self.reactor,
+            rng=rng,
+            random_bytes=rng.randbytes,
+            wall_clock=cluster.wall,
+            open_disk=partial(drive.open, self.reactor),
         )
-        self.pauses = self._pauses
+        super().__init__(Preparation(config), env)
+        self.pauses = env.pauses
         """Tests of pauses have to start it."""
 
-    def build(self) -> None:
-        super().build()
-        tasks, parts = self.background, self._parts
+    def build(self, make_cluster: Any = None) -> None:
+        super().build(partial(LinkedCluster, self))
+        if self.cluster.gossips and self._speaks is not None:
+            self.view.peers._mine = self.describe()
+        tasks, parts = self.background, self.kernel.replica
         self.hinted_handoff, self.cleanup = tasks.hinted_handoff, tasks.cleanup
         self.disk_recovery, self.transfer = tasks.disk_recovery, tasks.transfer
         self.repair, self.census = tasks.anti_entropy, tasks._census
         self.tombstone_collector = tasks.tombstone_collector
         self.read_dependencies, self.keeper = parts.read_dependencies, parts.tree_responder
-        self.in_flight, self.refilling = parts.in_flight, parts.refilling
+        self.in_flight, self.refilling = self.records.in_flight, self.kernel.cluster.refilling
         if not self.cluster.gossips:
             # Gossip would give the node its actor and its incarnation.
             self.node_state.actor = self.node_state.actor or self.name
@@ -351,17 +369,6 @@ class TestNode(Node):
         if self.syncs:
             self.view.layouts.report_synced(self.view.layout.version)
         self.reactor.callLater(0.1, self.report_transfers)
-
-    def _build_view(self, in_flight: WorkInFlight) -> Any:
-        if not self.cluster.gossips:
-            return ScriptedView(self.cluster, self.name)
-        view = super()._build_view(in_flight)
-        if self._speaks is not None:
-            view.peers._mine = self.describe()
-        return view
-
-    def _remote(self, name: str, address: str) -> Any:
-        return FarPeer(self, name, address)
 
     def describe(self, asker: str = "") -> NodeInfo:
         """Return what this node tells others about itself."""

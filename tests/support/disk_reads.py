@@ -17,7 +17,7 @@ class ReadDisk(Preloader):
 def read_from_disk(cluster: TestCluster) -> TestCluster:
     """Let all nodes find bodies only on their disks."""
     for node in cluster.nodes.values():
-        disk = ReadDisk(node._disk.run, lambda: 0.0)
+        disk = ReadDisk(node.kernel.storage.disk.run, lambda: 0.0)
         node.records.preloader = disk
     return cluster
 

@@ -10,8 +10,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from dynamo.config.schema import Address, Config
+from dynamo.config.schema import Config
 from dynamo.kernel.hosts import member_name
+from dynamo.kernel.settings import Address
 
 PORT_STEP = 10
 """The distance between the cluster ports of a host. The ports between them stay free for other

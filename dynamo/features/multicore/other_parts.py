@@ -2,7 +2,7 @@
 
 An empty member takes its place in the ring, and gets its files from other hosts. If there are none,
 it would answer 404 for its part of the files, although its disk may only be unmounted. So each
-process of such a host names the others in a file, and `dynamo.kernel.assembly.directory_opening` looks there
+process of such a host names the others in a file, and `open_directory` looks there
 before it makes a new store.
 """
 

@@ -24,11 +24,11 @@ from zope.interface import implementer
 
 from dynamo.config.client_certificates import issue
 from dynamo.config.first_start import Preparation
-from dynamo.config.schema import ClusterConfig, Config
 from dynamo.errors import DynamoError
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.peers.member_tls import MemberTls, certified_names, member_context
+from dynamo.kernel.settings import ClusterConfig, Settings
 from dynamo.kernel.wire.member_certificates import CertificateWithKey, certified_name, certify
 from dynamo.log import make_logger
 from dynamo.text.pem import read_certificates, read_private_key
@@ -91,7 +91,7 @@ def client_certificate(
 
 
 def member_certificate(
-    config: Config,
+    config: Settings,
     serial: Callable[[], int],
     seconds: Callable[[], float],
     on_new_authorities: Callable[[], None] = _nothing,

@@ -10,9 +10,9 @@ from __future__ import annotations
 import os
 from random import Random
 
-from dynamo.config import Config
 from dynamo.errors import DynamoError
 from dynamo.kernel.model.actors import node_of, random_epoch
+from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import accounting
@@ -29,7 +29,7 @@ class OutOfRing(DynamoError):
     code = "out_of_ring"
 
 
-def check_directory(config: Config, node_state: NodeState, layout_store: LayoutStore) -> None:
+def check_directory(config: Settings, node_state: NodeState, layout_store: LayoutStore) -> None:
     """Raise `DynamoError` if the data directory belongs to another node or cluster, or to a member
     that has left the ring."""
     check_owner(config, node_of(node_state.actor), node_state.cluster)
@@ -41,7 +41,7 @@ def check_directory(config: Config, node_state: NodeState, layout_store: LayoutS
         )
 
 
-def check_owner(config: Config, owner: str, cluster: str) -> None:
+def check_owner(config: Settings, owner: str, cluster: str) -> None:
     """Raise `DynamoError` unless the node and the cluster in a store are the configured ones.
 
     Both are empty if they are not known.

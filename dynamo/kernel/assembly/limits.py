@@ -14,7 +14,6 @@ from typing import Any
 
 from twisted.internet.selectreactor import SelectReactor
 
-from dynamo.config.schema import LimitsConfig
 from dynamo.features.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.http.browser_guard import Guard
 from dynamo.http.connections import Connections
@@ -23,6 +22,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
 from dynamo.http.spool import Spool
 from dynamo.kernel.metrics import Gauge
+from dynamo.kernel.settings import LimitsConfig
 from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector

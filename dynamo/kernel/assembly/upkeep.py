@@ -7,7 +7,6 @@ from typing import Literal
 
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.config import Config
 from dynamo.kernel.background.runner import Runner, Task
 from dynamo.kernel.events import Tell, tell_nobody
 from dynamo.kernel.interfaces import ClusterView
@@ -16,6 +15,7 @@ from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.scrub import Scrubber
+from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.state.node_state import BucketTable
@@ -90,7 +90,7 @@ class Upkeep:
 
 
 def build_upkeep(
-    config: Config,
+    config: Settings,
     view: ClusterView,
     records: RecordStore,
     buckets: BucketTable,

@@ -13,13 +13,13 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo import __version__
-from dynamo.config import Config
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import Progress, RecoveryProgress
+from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
@@ -36,7 +36,7 @@ log = make_logger()
 class NodeIdentity:
     """The parts of a node that know something about it, and the messages made from them."""
 
-    config: Config
+    config: Settings
     node_state: NodeState
     layout_store: LayoutStore
     buckets: BucketTable

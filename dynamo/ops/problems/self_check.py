@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from dynamo import __version__
+from dynamo.config import Config
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.multicore.host_problems import HostProblems
 from dynamo.features.multicore.processes import OwnProcesses
@@ -77,6 +78,7 @@ log = make_logger()
 class SelfCheck:
     """The self-check of one node. `clock` is the reactor."""
 
+    config: Config
     identity: NodeIdentity
     defaults: Defaults
     view: Membership
@@ -209,7 +211,7 @@ class SelfCheck:
 
     def snapshot(self) -> Snapshot:
         """Return the present state of this node and its peers, from which problems are derived."""
-        config, runner = self.identity.config, self.background.runner
+        config, runner = self.config, self.background.runner
         reap, listen = self.background.tombstone_collector, config.listen
         open_at = "" if listen.cluster.is_loopback else str(listen.cluster)
         tombstones_wait = self._lasting("tombstones", reap.waits_for)

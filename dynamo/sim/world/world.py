@@ -29,6 +29,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
+from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.hosts import by_host, host_of, index_of, is_first, member_name
 from dynamo.node import Node
 from dynamo.sim.world.disk import SimulatedDrive
@@ -210,7 +211,14 @@ class World:
             # file.
             self.reweigh(name, host.config.node.weight)
         start = Preparation(host.config)
-        node = Node(start, host.reactor, rng, rng.randbytes, host.wall, host.drive.open)
+        env = Environment(
+            reactor=host.reactor,
+            rng=rng,
+            random_bytes=rng.randbytes,
+            wall_clock=host.wall,
+            open_disk=host.drive.open,
+        )
+        node = Node(start, env)
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._left, name, node)
         self.trace.add(name, f"starts ({host.starts})")

@@ -15,7 +15,7 @@ from dynamo.features.access.gate import without_operators
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
-from dynamo.node.wiring import build_audit
+from dynamo.node.features import build_audit
 from tests.features.access.test_access import Node
 from tests.support.http import Client
 

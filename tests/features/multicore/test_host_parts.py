@@ -168,7 +168,9 @@ def test_the_metrics_of_a_host_name_each_process_and_count_buckets_once() -> Non
             Gauge("problems", {('a "b"} \n# HELP c',): number}, ("code",)),
             Gauge("bucket_bytes", {("b",): number}, ("bucket",)),
         ]
-        return Metrics(lambda: gauges).text()
+        metrics = Metrics()
+        metrics.add_gauges(lambda: gauges)
+        return metrics.text()
 
     text = join_pages({"n1": page(1), "n1/2": page(2)}, "n1/2").decode()
     found = {family.name: family.samples for family in text_string_to_metric_families(text)}

@@ -139,7 +139,7 @@ def test_the_clock_of_a_large_host_does_not_outvote_the_others() -> None:
         cluster.nodes[name].identity.wall_clock = lambda: cluster.wall() + 3600
     n1 = cluster.nodes["n1"]
     cluster.run(n1.view.refresh())
-    assert n1._agreed_clock() == pytest.approx(cluster.wall(), abs=1)
+    assert n1.kernel.cluster.agreed_clock() == pytest.approx(cluster.wall(), abs=1)
 
 
 def test_one_of_two_hosts_removes_the_other() -> None:

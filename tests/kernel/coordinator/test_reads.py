@@ -410,7 +410,7 @@ def slow_cluster(size: int = 3) -> TestCluster:
     """Return a cluster in which each node reads from its disk in another thread."""
     cluster = TestCluster(size)
     for node in cluster.nodes.values():
-        node.records.preloader = SlowDisk(node._disk.run, lambda: 0.0)
+        node.records.preloader = SlowDisk(node.kernel.storage.disk.run, lambda: 0.0)
     return cluster
 
 

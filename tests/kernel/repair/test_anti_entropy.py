@@ -9,13 +9,13 @@ import pytest
 from twisted.internet.defer import CancelledError
 from twisted.logger import LogLevel
 
-from dynamo.config.schema import RepairConfig
 from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.repair import anti_entropy, partition_sync
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.kernel.settings import RepairConfig
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.wire import peer_messages

@@ -1,0 +1,138 @@
+"""Builds the coordinator, which carries out the reads and writes of clients."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from dynamo.features.encryption.service import Encryption
+from dynamo.features.first_release.responder import FirstReleaseRequests
+from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.kernel.assembly.cluster import ClusterParts
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.replica import ReplicaParts
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.assembly.storage import StorageParts
+from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
+from dynamo.kernel.coordinator.context_tokens import tokens_of_cluster
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.listing import Lister
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
+from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.coordinator.read_repair import ReadRepair
+from dynamo.kernel.coordinator.reads import ReadCoordinator
+from dynamo.kernel.coordinator.replication import ReplicationContext
+from dynamo.kernel.coordinator.writes import WriteCoordinator
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.model.bucket_limits import BucketLimits
+from dynamo.kernel.peers.chunk_keeper import ChunkKeeper
+from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.settings import Settings
+from dynamo.kernel.wire.peer_messages import Reserve
+from dynamo.runtime.memory_budget import MemoryBudget
+
+
+def build_coordinator(
+    settings: Settings,
+    env: Environment,
+    seams: Seams,
+    storage: StorageParts,
+    cluster: ClusterParts,
+    replica: ReplicaParts,
+    budget: MemoryBudget,
+    is_listened: Callable[[bytes], bool],
+) -> Coordinator:
+    """Return the coordinator. Register with the local replica the requests that peers may send.
+
+    `budget` limits the memory for the bodies of clients.
+    """
+    view, clock, records, rng = cluster.view, env.reactor, storage.records, env.dice()
+    defaults, secrets = defaults_of(settings), settings.cluster.listed_secrets
+    preferences = PreferenceCache(view)
+    counted = env.metrics.operation_ended
+    shared: dict[str, Any] = {"view": view, "preferences": preferences, "clock": clock}
+    asking = {**shared, "counted": counted}
+    timing: dict[str, Any] = {"hybrid": storage.hybrid, "wall_ms": cluster.wall_ms}
+    reader = ReadCoordinator(
+        records=records, members_awaited=replica.read_dependencies.members_awaited, **asking
+    )
+    writer = WriteCoordinator(
+        replication=ReplicationContext(view, records, clock, counted, records.in_flight),
+        preferences=preferences,
+        reader=reader,
+        reserver=replica.reserver,
+        owners_with_missed_writes=replica.read_dependencies.owners_with_missed_writes,
+        doubtful_buckets=storage.buckets.doubtful,
+        is_listened=is_listened,
+        **timing,
+    )
+    buckets = BucketCoordinator(
+        view=view,
+        buckets=storage.buckets,
+        clock=clock,
+        defaults=defaults,
+        limits=_bucket_limits(settings),
+        rng=rng,
+        tell=env.journal.tell,
+        **timing,
+    )
+    _answer(replica.local, writer, buckets)
+    return Coordinator(
+        name=view.name,
+        view=view,
+        preferences=preferences,
+        defaults=defaults,
+        buckets=buckets,
+        totals=BucketTotals(view, clock, defaults),
+        writer=writer,
+        reader=reader,
+        repairer=ReadRepair(in_flight=records.in_flight, **asking),
+        bodies=_bodies(settings, view, clock, rng, budget),
+        lister=Lister(view=view, clock=clock, read=reader.read_stripped),
+        tokens=tokens_of_cluster(secrets, view),
+        encryption=Encryption(SealingKeys(buckets, secrets, env.random_bytes), env.random_bytes),
+    )
+
+
+def defaults_of(settings: Settings) -> Defaults:
+    """Return the quorum parameters for requests and buckets that have none of their own."""
+    rep, timeout = settings.replication, settings.limits.request_timeout
+    return Defaults(n=rep.n, r=rep.r, w=rep.w, quorum=rep.quorum, timeout=timeout)
+
+
+def _bucket_limits(settings: Settings) -> BucketLimits:
+    limits = settings.limits
+    return BucketLimits(
+        buckets=limits.buckets,
+        buckets_per_key=limits.buckets_per_key,
+        settings_bytes=limits.settings_bytes,
+        key_share=limits.key_share,
+    )
+
+
+def _bodies(
+    settings: Settings, view: Membership, reactor: Any, rng: random.Random, budget: MemoryBudget
+) -> BodyTransfer:
+    limits = settings.limits
+    return BodyTransfer(
+        view=view,
+        clock=reactor,
+        rng=rng,
+        max_bytes=min(limits.max_object_bytes, FILE_BYTES_MAX),
+        timeout=limits.request_timeout,
+        budget=budget,
+    )
+
+
+def _answer(local: LocalReplica, writer: WriteCoordinator, buckets: BucketCoordinator) -> None:
+    """Let peers reserve dots, change buckets and keep chunks on this node."""
+    local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
+    local.handlers.update(buckets.handlers())
+    local.handlers.update(FirstReleaseRequests(writer, buckets).handlers())
+    keeper = ChunkKeeper(writer.replication.records, writer.clock)
+    local.handlers.update(keeper.handlers())

@@ -1,0 +1,59 @@
+"""Everything that a node takes from outside, so that tests and the simulator can replace it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+import attrs
+
+from dynamo.http.spool import Spool
+from dynamo.kernel.assembly.limits import OPEN_FILES
+from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.storage.disk.disk import OpenDisk
+from dynamo.ops.events.journal import Journal
+from dynamo.runtime.pause_detector import PauseDetector
+from dynamo.runtime.worker_threads import Run, run_here
+
+
+@attrs.define(kw_only=True, eq=False)
+class Environment:
+    """The clocks, the dice, the disk and the observers of one node."""
+
+    reactor: Any
+    rng: Random
+
+    random_bytes: Callable[[int], bytes]
+    """Return random bytes for secrets. They must come from the operating system, because those of
+    `rng` can be guessed."""
+
+    wall_clock: Callable[[], float]
+    """Return seconds since the epoch."""
+
+    open_disk: OpenDisk
+
+    in_thread: Run = run_here
+    """Run a computation that takes seconds, if possible in another thread."""
+
+    open_files: int = OPEN_FILES
+    """The number of files that this process may open."""
+
+    spool: Spool | None = None
+    """The file in which the bytes of paused uploads wait. Without it they stay in memory."""
+
+    journal: Journal = attrs.field(init=False)
+    metrics: Metrics = attrs.field(init=False, factory=Metrics)
+    pauses: PauseDetector = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.journal = Journal(self.wall_clock)
+        self.pauses = PauseDetector(self.reactor)
+
+    def dice(self) -> Random:
+        """Return random numbers for one part.
+
+        So a part that draws more of them does not change what the others do in a simulation of the
+        same seed.
+        """
+        return Random(self.rng.randbytes(16))

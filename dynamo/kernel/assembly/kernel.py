@@ -1,0 +1,155 @@
+"""The kernel of one node: its layers, and the order in which they start and stop."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import msgspec
+from twisted.internet.defer import maybeDeferred
+
+from dynamo.http.listening import within
+from dynamo.kernel.assembly.background_tasks import BackgroundTasks
+from dynamo.kernel.assembly.cluster import ClusterParts
+from dynamo.kernel.assembly.coordinator import build_coordinator, defaults_of
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.limits import SharedLimits
+from dynamo.kernel.assembly.parts import NodeParts
+from dynamo.kernel.assembly.peer_port import PeerPort
+from dynamo.kernel.assembly.replica import ReplicaParts
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.assembly.storage import StorageParts
+from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.settings import Settings
+
+GOODBYE_S = 5.0
+"""Longest time to tell the other members that this node stops."""
+
+
+class Kernel:
+    """A member of a Dynamo cluster, without ports for clients. Nothing runs before `start`.
+
+    Raise `DynamoError` or `OSError` if the disk cannot be used. `make_cluster` lets tests replace
+    gossip and the network.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        env: Environment,
+        seams: Seams,
+        make_cluster: Callable[..., ClusterParts] = ClusterParts,
+    ) -> None:
+        self.settings, self.env, self._seams = settings, env, seams
+        given = settings, env, seams
+        self.limits = SharedLimits(
+            settings.limits,
+            env.reactor,
+            env.pauses,
+            env.wall_clock,
+            env.open_files,
+            seams.audit,
+            env.spool,
+        )
+        self.storage = storage = StorageParts(
+            *given, self._now_ms, self._record_corrupt, self._observe
+        )
+        self.cluster = cluster = make_cluster(
+            *given, storage, self._transfer_report, self._trust_anew
+        )
+        self.replica = replica = ReplicaParts(*given, storage, cluster)
+        self.parts = parts = self._collect_parts()
+        self.coordinator = build_coordinator(
+            *given, storage, cluster, replica, self.limits.clients, parts.is_listened
+        )
+        self.background = BackgroundTasks(parts, env.dice(), cluster.filled, self.coordinator)
+
+    def start(self) -> None:
+        """Take part in the cluster. Raise `CannotListenError` if the port for peers is in use."""
+        given = self.settings, self.env, self._seams
+        self.peer_port = PeerPort(*given, self.cluster, self.replica, self.limits)
+        self.peer_port.open()
+        self.join()
+        self.env.pauses.start()
+        self.background.start()
+
+    def join(self) -> None:
+        """Open the port for gossip, and look for the other members."""
+        view, (host, port) = self.cluster.view, self.settings.listen.cluster
+        self._gossip_port = self.env.reactor.listenUDP(
+            port, view.gossip, interface=host, maxPacketSize=65536
+        )
+        seeds = [str(seed) for seed in self.settings.cluster.seeds]
+        view.start(self.replica.local, seeds, self.cluster.rollback)
+
+    async def stop(self, last_requests: Awaitable[None] | None = None) -> None:
+        """Say goodbye, and end the background tasks, the network and the storage.
+
+        `last_requests` ends when the requests of clients have. The peers learn of the stop in the
+        meantime, so they already go elsewhere.
+        """
+        storage, cluster = self.storage, self.cluster
+        goodbye = cluster.view.announce_stop()
+        if last_requests is not None:
+            await last_requests
+        await within(goodbye, GOODBYE_S, self.env.reactor)
+        await self.peer_port.close()
+        self.background.runner.stop()
+        cluster.view.stop()
+        self.env.pauses.stop()
+        await maybeDeferred(self._gossip_port.stopListening)
+        await self.replica.reserver.close()
+        await storage.disk.stop_reading()
+        await storage.committer.close()
+        cluster.peer_agent.close()
+        await storage.disk.stop()
+
+    def _collect_parts(self) -> NodeParts:
+        env, storage, cluster, replica = self.env, self.storage, self.cluster, self.replica
+        return NodeParts(
+            config=self.settings,  # type: ignore[arg-type]
+            defaults=defaults_of(self.settings),
+            reactor=env.reactor,
+            wall_clock=env.wall_clock,
+            agreed_clock=cluster.agreed_clock,
+            random_bytes=env.random_bytes,
+            metrics=env.metrics,
+            admission=replica.admission,
+            records=storage.records,
+            buckets=storage.buckets,
+            node_state=storage.node_state,
+            merkle_index=storage.merkle_index,
+            view=cluster.view,
+            in_flight=storage.records.in_flight,
+            refilling=cluster.refilling,
+            read_dependencies=replica.read_dependencies,
+            tree_responder=replica.tree_responder,
+            tombstone_responder=replica.tombstone_responder,
+            reserver=replica.reserver,
+            acceptor=replica.acceptor,
+            upkeep=replica.upkeep,
+            local=replica.local,
+            ring_changes=cluster.ring_changes,
+            tell=env.journal.tell,
+        )
+
+    # The calls from a layer to one that is built after it.
+
+    def _now_ms(self) -> int:
+        return self.cluster.agreed_clock.peek_ms()
+
+    def _observe(self, stamp: int) -> None:
+        hybrid = self.storage.hybrid
+        if stamp > hybrid.last:
+            hybrid.observe(self.cluster.wall_ms(), stamp)
+
+    def _record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
+        self.replica.upkeep.corruption_repair.record_corrupt(bucket_id, key)
+
+    def _transfer_report(self) -> TransferReport:
+        view = self.cluster.view
+        return msgspec.structs.replace(self.background.moving(), blocker=view.blocker(view.name))
+
+    def _trust_anew(self) -> None:
+        """Have all members prove themselves again, because others may be trusted now."""
+        self.cluster.peer_agent.start_over()
+        self.peer_port.site.close_connections()

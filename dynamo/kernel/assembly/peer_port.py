@@ -1,0 +1,70 @@
+"""The port for requests of other nodes: HTTP, inside TLS if the cluster has a secret."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import maybeDeferred
+
+from dynamo.http.browser_guard import only_members
+from dynamo.http.listening import BACKLOG, finish_site, listen_alone
+from dynamo.http.optional_tls import OptionalTls
+from dynamo.kernel.assembly.certificates import takes_plain
+from dynamo.kernel.assembly.cluster import ClusterParts
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.limits import SharedLimits
+from dynamo.kernel.assembly.replica import ReplicaParts
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.peers.api import PeerApi
+from dynamo.kernel.settings import Settings
+
+PEER_GRACE_S = 1.0
+"""Time that requests of other nodes have to finish when this node stops."""
+
+
+class PeerPort:
+    """The server for peers. It listens after `open`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        env: Environment,
+        seams: Seams,
+        cluster: ClusterParts,
+        replica: ReplicaParts,
+        limits: SharedLimits,
+    ) -> None:
+        self._settings, self._reactor, self._cluster = settings, env.reactor, cluster
+        layouts = cluster.view.layouts
+        api = PeerApi(
+            replica.local,
+            cluster.signer,
+            env.wall_clock,
+            cluster.hello,
+            cluster.view.answer_exchange,
+            cluster.identity.origin,
+            cluster.heard,
+            replica.tombstone_responder.fences,
+            lambda: (layouts.layout.version, layouts.min_layout),
+            cluster.protocol,
+        )
+        observers = env.metrics.request_answered, replica.admission.request_waited
+        self.site = limits.serve_peers(api.app, *observers, only_members)
+
+    def open(self) -> None:
+        """Take requests. Raise `CannotListenError` if the port is in use."""
+        site, tls = self.site, self._cluster.tls
+        factory: Any = site
+        if tls is not None:
+            factory = OptionalTls(site, tls, self._reactor, self._takes_plain, site.connections)
+        self._port = listen_alone(self._reactor, self._settings.listen.cluster, factory, BACKLOG)
+
+    async def close(self) -> None:
+        """Take no more requests, and let those in progress finish."""
+        await maybeDeferred(self._port.stopListening)
+        await finish_site(self.site, PEER_GRACE_S, self._reactor)
+
+    def _takes_plain(self) -> bool:
+        """Return True if members may still talk to this node without TLS."""
+        members = (known.member for known in self._cluster.view.peers.by_name.values())
+        return takes_plain(self._settings.cluster, members)

@@ -1,0 +1,100 @@
+"""Builds the local replica, which answers the requests of peers and of this node's coordinator."""
+
+from __future__ import annotations
+
+from dynamo.features.conditions.acceptor import Acceptor
+from dynamo.kernel.assembly.cluster import ClusterParts
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.assembly.storage import StorageParts
+from dynamo.kernel.assembly.upkeep import build_upkeep
+from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.peers.earlier_writes import EarlierWrites
+from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.peers.new_owners import NewOwners
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
+from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.ring.recovery import ExchangeHistory
+from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.state.dot_reservations import DotReserver
+
+
+class ReplicaParts:
+    """The local replica, and the parts that it shares with the coordinator and the tasks."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        env: Environment,
+        seams: Seams,
+        storage: StorageParts,
+        cluster: ClusterParts,
+    ) -> None:
+        records, buckets, view = storage.records, storage.buckets, cluster.view
+        self._node_state, self._view = storage.node_state, view
+        self.admission = AdmissionControl(settings.limits.background_latency)
+        """Limits background work while clients wait."""
+        exchanges = ExchangeHistory()
+        new_owners = NewOwners(view, buckets, storage.merkle_index, exchanges)
+        buckets.on_copies_changed = new_owners.copies_changed
+        self.read_dependencies = ReadDependencies(
+            view, storage.merkle_index, storage.node_state, cluster.refilling, new_owners
+        )
+        self.tree_responder = TreeResponder(
+            records,
+            storage.merkle_index,
+            buckets,
+            env.wall_clock,
+            lacking=self.read_dependencies.is_pair_recovering,
+            share=lambda: self.admission.share_for_peers(env.reactor.seconds()),
+            exchanges=exchanges,
+            earlier_writes=EarlierWrites(view, records, self._min_layout, env.reactor),
+        )
+        self.upkeep = build_upkeep(
+            settings,
+            view,
+            records,
+            buckets,
+            env.reactor,
+            env.metrics,
+            records.in_flight,
+            env.journal.tell,
+        )
+        self.reserver = DotReserver(records, self._actor)
+        self.local = LocalReplica(
+            settings.node.name,
+            records,
+            storage.chunks,
+            buckets,
+            view,
+            read_dependencies=self.read_dependencies,
+            tree_responder=self.tree_responder,
+            reserver=self.reserver,
+            on_chunk_unreadable=self.upkeep.corruption_repair.chunk_corrupt,
+            on_chunk_written=self.upkeep.scrub.chunk_written,
+            last_stamp=lambda: storage.hybrid.last,
+        )
+        self.tombstone_responder = TombstoneResponder(
+            records,
+            view,
+            self._actor,
+            cluster.wall_ms,
+            cluster.identity.fence,
+            records.in_flight,
+            self._min_layout,
+        )
+        self.acceptor = Acceptor(records, view, self.read_dependencies.lacks_data)
+        for responder in (
+            self.tombstone_responder,
+            view.layouts,
+            self.tree_responder,
+            self.acceptor,
+        ):
+            self.local.handlers.update(responder.handlers())
+
+    def _actor(self) -> str:
+        return self._node_state.actor
+
+    def _min_layout(self) -> int:
+        return self._view.layouts.min_layout

@@ -1,0 +1,78 @@
+"""Opens the disk of a node, and loads what is on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from dynamo.kernel.assembly.data_directory import check_directory
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.model.hybrid_clock import HybridClock
+from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.records.hints import HintStore
+from dynamo.kernel.storage.records.key_index import KeyIndex
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.layout_store import LayoutStore
+from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.ops.room.store import RoomStore
+
+
+class StorageParts:
+    """The disk, the records and buckets on it, and what the node remembers of itself.
+
+    `now_ms()` returns the time that the members agree on. `request_repair(bucket_id, key)` asks for
+    a corrupt record to be fetched from the other owners.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        env: Environment,
+        seams: Seams,
+        now_ms: Callable[[], int],
+        request_repair: Callable[[bytes, bytes], None],
+        observe: Callable[[int], None],
+    ) -> None:
+        self.disk = disk = env.open_disk()
+        self.engine, self.chunks = disk.engine, disk.chunks
+        self.committer = GroupCommitter(
+            self.engine,
+            disk.run,
+            on_commit=env.metrics.commit_ended,
+            call_soon=partial(env.reactor.callLater, 0),
+            call_later=env.reactor.callLater,
+        )
+        self.hybrid = HybridClock()
+        self.node_state = NodeState(self.engine, self.committer)
+        self.node_state.load()
+        self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
+        self.layout_store.load()
+        self.room_store = RoomStore(disk, self.committer, env.wall_clock)
+        self.room_store.load()
+        self.buckets = BucketTable(self.engine, self.committer)
+        self.buckets.load()
+        self.buckets.use_default_copies(settings.replication.n)
+        copies_of = partial(self.buckets.copies_of, default=settings.replication.n)
+        self.merkle_index = MerkleIndex(settings.cluster.partitions, copies_of)
+        self.records = RecordStore(
+            engine=self.engine,
+            committer=self.committer,
+            chunks=self.chunks,
+            run_between_commits=disk.run,
+            preloader=disk.preloader,
+            observe=observe,
+            hints=HintStore(self.engine.view()),
+            key_index=KeyIndex(self.engine.view()),
+            merkle_index=self.merkle_index,
+            deleted_buckets=self.buckets.gone,
+            may_keep_latest=self.buckets.may_keep_latest,
+            request_repair=request_repair,
+            count_corruption=env.metrics.corruption_found,
+            now_ms=now_ms,
+        )
+        self.records.seen.load(self.engine.view())
+        self.records.resume()
+        check_directory(settings, self.node_state, self.layout_store)

@@ -1,0 +1,366 @@
+"""The settings that the kernel is built from, with one class for each section of a node's file.
+
+`dynamo.config` reads and checks that file, and adds the sections of features. `conf/node.yaml`
+explains the keys to operators.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from pathlib import Path
+from typing import Annotated, Literal, NamedTuple
+
+import attrs
+import msgspec
+
+from dynamo.kernel.background.admission import TARGET_S
+from dynamo.kernel.gossip.swim.settings import PROFILES, GossipSettings
+from dynamo.kernel.hosts import host_of, index_of
+from dynamo.text.values import RATE, SECONDS, SHARE, SIZE
+
+Seconds = Annotated[float, SECONDS]
+Bytes = Annotated[int, SIZE]
+
+
+class Address(NamedTuple):
+    """A host and a port. It is a tuple because Twisted takes addresses as (host, port)."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def is_wildcard(self) -> bool:
+        """True if this means all interfaces. A node can listen there, but nobody can dial it."""
+        return self.host in ("0.0.0.0", "::")
+
+    @property
+    def is_loopback(self) -> bool:
+        """True if only this machine can reach the host."""
+        try:
+            return ipaddress.ip_address(self.host).is_loopback
+        except ValueError:
+            return self.host.removesuffix(".").lower() == "localhost"
+
+    @classmethod
+    def parse(cls, text: str) -> Address:
+        """Return the address in a text such as "n1.example:7001", "192.0.2.1:7001" or "[::1]:7001".
+
+        Raise `ValueError` for any other text.
+        """
+        match = re.fullmatch(r"(?:\[([^\]]+)\]|([^:\[\]]+)):([0-9]{1,5})", text)
+        if match is None or not 0 < int(match[3]) < 65536:
+            raise ValueError(text)
+        if match[1] is not None:
+            return cls(str(ipaddress.IPv6Address(match[1])), int(match[3]))
+        return cls(_host(match[2]), int(match[3]))
+
+
+def _host(text: str) -> str:
+    if re.fullmatch(r"[0-9.]+", text):
+        return str(ipaddress.IPv4Address(text))
+    if not re.fullmatch(r"(?i)(?!-)[a-z0-9_-]+(\.[a-z0-9_-]+)*\.?", text):
+        raise ValueError(text)
+    return text
+
+
+class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `node`: the name of this node and its part in the cluster."""
+
+    name: str
+    data_dir: Path
+
+    zone: str = "z1"
+    """Nodes that can fail together have the same zone. Copies go to different zones if possible."""
+
+    weight: float = 1.0
+    """This node's share of the data, relative to the weights of the other nodes."""
+
+    processes: int = 1
+    """The members that this host runs, each in a process of its own. `auto` is counted already."""
+
+    @property
+    def host(self) -> str:
+        """The name of the host. `name` is that of one of its members
+        (`dynamo.features.multicore.member_settings`)."""
+        return host_of(self.name)
+
+    @property
+    def process(self) -> int:
+        """The index of this member in its host, from 0. If it is `processes` or more, the member
+        only runs until it has handed its data over."""
+        return index_of(self.name)
+
+
+class ListenConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `listen`: the addresses that this node opens."""
+
+    api: Address
+    """For clients, by TCP."""
+
+    cluster: Address
+    """For other nodes: gossip by UDP, and HTTP by TCP."""
+
+    s3: Address | None = None
+    """For clients that speak S3, by TCP. None means that this node does not serve them."""
+
+    admin: Address | None = None
+    """For operators, by TCP. None means that they use `api`, like other clients."""
+
+
+class AdvertiseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `advertise`: the addresses at which others reach this node.
+
+    If the file leaves one out, it is the same as in `ListenConfig`.
+    """
+
+    api: Address
+    cluster: Address
+    s3: Address | None = None
+
+    names: tuple[str, ...] = ()
+    """Further host names that clients may use for this node, besides those in its addresses."""
+
+
+class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `tls`: the certificate for clients.
+
+    Without it, clients on this machine use plain HTTP. If other machines can reach the node, it
+    makes a certificate itself.
+    """
+
+    cert: Path | None = None
+    """PEM file with the certificate, and with those that lead to one that clients trust."""
+
+    key: Path | None = None
+    """PEM file with the private key of the certificate."""
+
+
+class MemberTlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The part `cluster.tls`: certificates of the operator for connections between nodes.
+
+    Without it, each node makes its certificate from the cluster's secret.
+    """
+
+    ca: Path | None = None
+    """PEM file with the authorities that the certificates of all nodes must be signed with."""
+
+    cert: Path | None = None
+    """PEM file with this node's certificate, which must contain the node's name."""
+
+    key: Path | None = None
+    """PEM file with the private key of the certificate."""
+
+
+class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `cluster`: the cluster that this node starts or joins."""
+
+    name: str = "demo"
+
+    seeds: tuple[Address, ...] = ()
+    """Cluster addresses of members to join through. This node's own address may be among them."""
+
+    secret: str | tuple[str | None, ...] | None = None
+    """The password or passwords that all nodes share. Use `secrets` to read it. In a list, None
+    stands for talking without a secret."""
+
+    secret_file: Path | None = None
+    """A file with the secret in place of `secret`. Each line is one secret of a list."""
+
+    tls: MemberTlsConfig = MemberTlsConfig()
+
+    admin_token: str | None = None
+    """The password of operators, for `access: keys`."""
+
+    admin_token_file: Path | None = None
+    metrics_token: str | None = None
+    """A password that is good for reading the metrics only."""
+
+    metrics_token_file: Path | None = None
+
+    partitions: int = 1024
+    """Number of partitions of the hash ring, a power of two. It can never be changed later."""
+
+    @property
+    def listed_secrets(self) -> tuple[str | None, ...]:
+        """All accepted secrets, the one that this node uses first. None stands for no secret."""
+        return self.secret if isinstance(self.secret, tuple) else (self.secret,)
+
+    @property
+    def secrets(self) -> tuple[str, ...]:
+        """All accepted secrets. The node signs and encrypts with the first. Several are set only
+        while an operator changes the secret."""
+        return tuple(secret for secret in self.listed_secrets if secret is not None)
+
+    @property
+    def sends_open(self) -> bool:
+        """True if this node talks to others without a secret."""
+        return self.listed_secrets[0] is None
+
+    @property
+    def accepts_open(self) -> bool:
+        """True if this node believes others that talk without a secret."""
+        return None in self.listed_secrets
+
+    def __repr__(self) -> str:
+        # A log line or a traceback must not show the secret.
+        secret = None if self.secret is None else "..."
+        return (
+            f"Cluster(name={self.name!r}, seeds={self.seeds!r}, secret={secret!r}, "
+            f"partitions={self.partitions!r})"
+        )
+
+
+class ReplicationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `replication`: N, R and W (Dynamo §4.5), unless a bucket or request sets them."""
+
+    n: int = 3
+    """Copies of each object."""
+
+    r: int | Literal["quorum"] = "quorum"
+    """Copies that must answer a read."""
+
+    w: int | Literal["quorum"] = "quorum"
+    """Copies that must be on disk before a write succeeds."""
+
+    quorum: Literal["sloppy", "strict"] = "sloppy"
+    """The answers that count: also those of fallbacks ("sloppy"), or only of owners ("strict")."""
+
+
+class GossipConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `gossip`: the name of a set of timings, and changes to it.
+
+    Each value other than None replaces that of the profile. The fields are explained in
+    `dynamo.kernel.gossip.swim.settings.GossipSettings`.
+    """
+
+    profile: Literal["lan", "wan", "local"] = "lan"
+    probe_interval: Seconds | None = None
+    probe_timeout: Seconds | None = None
+    probe_deadline: Seconds | None = None
+    indirect_probes: int | None = None
+    stream_probe: bool | None = None
+    suspicion_multiplier: float | None = None
+    suspicion_max_multiplier: float | None = None
+    confirmations: int | None = None
+    gossip_interval: Seconds | None = None
+    gossip_fanout: int | None = None
+    retransmit_multiplier: int | None = None
+    exchange_interval: Seconds | None = None
+    reconnect_interval: Seconds | None = None
+    seed_interval: Seconds | None = None
+    leave_linger: Seconds | None = None
+
+    def settings(self) -> GossipSettings:
+        """Return the profile's timings with these changes. Raise `ValueError` if they conflict.
+
+        The timeout and the deadline of a probe must fit into its interval. If only the interval is
+        set and it is shorter than the profile's, they shrink with it.
+        """
+        base = PROFILES[self.profile]
+        given = {
+            field: value
+            for field, value in msgspec.structs.asdict(self).items()
+            if value is not None and field != "profile"
+        }
+        if self.probe_interval is not None:
+            scale = min(1.0, self.probe_interval / base.probe_interval)
+            given.setdefault("probe_deadline", base.probe_deadline * scale)
+            given.setdefault("probe_timeout", base.probe_timeout * scale)
+        if self.probe_timeout is not None and self.probe_deadline is None:
+            interval = given.get("probe_interval", base.probe_interval)
+            deadline = given.get("probe_deadline", base.probe_deadline)
+            given["probe_deadline"] = max(deadline, (self.probe_timeout + interval) / 2)
+        return attrs.evolve(base, **given)
+
+
+class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `limits`: bounds for sizes, times (in seconds), memory and connections."""
+
+    max_object_bytes: Bytes = 5 * 1024**3
+    """Size of the largest object that the node accepts in one request. S3 clients can join larger
+    ones from parts."""
+
+    request_timeout: Seconds = 10.0
+    """Time until a request fails, unless it sets a timeout of its own."""
+
+    shutdown_delay: Seconds = 0.0
+    """Time for which a node that is told to stop still serves, while its clients move to others."""
+
+    shutdown_grace: Seconds = 10.0
+    """Time that running requests have to finish when the node is stopped."""
+
+    background_latency: Seconds = TARGET_S
+    """99th percentile of request times above which background work slows down."""
+
+    memory_bytes: Bytes = 256 * 1024**2
+    """Memory for the bodies of all requests and answers together."""
+
+    connections: int = 10_000
+    """Client connections that may be open at once."""
+
+    silence_timeout: Seconds = 20.0
+    """Time until a request is dropped if its client stops sending in the middle of it."""
+
+    idle_timeout: Seconds = 75.0
+    """Time until a connection is closed if nobody uses it, or if its client does not read."""
+
+    key_share: Annotated[float, SHARE] = 0.8
+    """Largest part of `memory_bytes`, `connections` and `settings_bytes` that the clients of one
+    access key may use."""
+
+    buckets: int = 10_000
+    """Buckets that the cluster may have. All members keep all buckets in memory."""
+
+    buckets_per_key: int = 1000
+    """Buckets that one access key may own."""
+
+    settings_bytes: Bytes = 64 * 1024**2
+    """Memory for all buckets with their settings and rights. One bucket takes about 1 kB, and so
+    does one right. Deleted ones do not count."""
+
+
+class RepairConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The section `repair`: anti-entropy between owners, and the scrub of this node's disk."""
+
+    interval: Seconds = 600.0
+    """Longest time in seconds between two comparisons with the same peer."""
+
+    scrub_bytes_per_second: Annotated[int, RATE] = 8 * 1024**2
+    """Highest rate at which the scrub reads the disk."""
+
+    scrub_interval: Seconds = 86400.0
+    """Shortest time in seconds from the start of one scrub of the whole disk to the next. A scrub
+    is spread over half of it."""
+
+
+class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """All sections that the kernel and the ports of a node need."""
+
+    node: NodeConfig
+    listen: ListenConfig
+    advertise: AdvertiseConfig
+    tls: TlsConfig = TlsConfig()
+    cluster: ClusterConfig = ClusterConfig()
+    replication: ReplicationConfig = ReplicationConfig()
+    gossip: GossipConfig = GossipConfig()
+    limits: LimitsConfig = LimitsConfig()
+    repair: RepairConfig = RepairConfig()
+
+    @property
+    def is_exposed(self) -> bool:
+        """True if clients on other machines can reach this node."""
+        ports = (self.listen.api, self.listen.s3, self.listen.admin)
+        return any(port is not None and not port.is_loopback for port in ports)
+
+    @property
+    def host_names(self) -> tuple[str, ...]:
+        """The host names and IP addresses by which clients may call this node."""
+        listen, advertise = self.listen, self.advertise
+        needed = (listen.api, listen.cluster, advertise.api, advertise.cluster)
+        optional = (each for each in (listen.s3, advertise.s3) if each is not None)
+        hosts = (address.host for address in (*needed, *optional))
+        return (*advertise.names, self.node.host, *hosts)

@@ -1,0 +1,207 @@
+"""The one place that names all features, and hands them to the kernel.
+
+`build_seams` returns what the kernel needs while it is built. `Features` builds all that sits on
+the finished kernel: services, handlers of peer messages, background tasks and routes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+
+from dynamo.config import Address, Config, ConfigError
+from dynamo.config.first_start import Preparation
+from dynamo.features.access.access_api import AccessApi
+from dynamo.features.access.audit_log import AuditLog
+from dynamo.features.access.credentials import Credentials
+from dynamo.features.access.gate import Gate, find_file
+from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.keys_api import KeysApi
+from dynamo.features.access.setup import AccessSetup, tell_cluster
+from dynamo.features.bucket_settings.api import SettingsApi
+from dynamo.features.console.api import ConsoleApi
+from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
+from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.feed.api import ChangesApi
+from dynamo.features.feed.messages import FeedWake
+from dynamo.features.feed.reading import FeedReader
+from dynamo.features.feed.responder import FeedResponder
+from dynamo.features.feed.waiting import Waiters
+from dynamo.features.mirrors.mirrors_api import MirrorsApi
+from dynamo.features.mirrors.remotes_api import RemotesApi
+from dynamo.features.mirrors.service import Mirrors
+from dynamo.features.restore.api import RestoreApi
+from dynamo.features.versioning.api import VersionsApi
+from dynamo.features.webhooks.sending import Webhooks
+from dynamo.http.routes import ApiRoutes
+from dynamo.http.site import Audit
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.metrics import Gauge
+from dynamo.log import LogFile
+from dynamo.ops.cluster.host_status import host_statuses
+
+
+def build_seams(config: Config, env: Environment) -> Seams:
+    """Return the features' arguments for the kernel. Raise `ConfigError`."""
+    return Seams(audit=build_audit(config, env.wall_clock))
+
+
+class Features:
+    """The services of all features on one kernel."""
+
+    def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
+        self._kernel, self._preparation = kernel, preparation
+        config, env, coordinator = preparation.config, kernel.env, kernel.coordinator
+        self.changes = _build_feed(kernel)
+        self.deliveries = _build_deliveries(kernel, config, self.changes)
+        self.asks_for_keys = config.access == "keys" or (
+            # Clients of an older cluster have no keys, and an upgrade must not lock them out.
+            config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
+        )
+        """True if clients of this node need an access key."""
+        self.keys = AccessKeys(coordinator.buckets, config.cluster.listed_secrets, env.random_bytes)
+        self.access_setup = AccessSetup(
+            preparation, self.keys, kernel.cluster.view, env.reactor, self.asks_for_keys
+        )
+        self.gate = _build_gate(kernel, preparation, self.keys) if self.asks_for_keys else None
+
+    def start(self) -> None:
+        """Begin the work that no request asks for."""
+        self.deliveries.start()
+        if self._preparation.config.node.process == 0:  # It has the secrets of the host.
+            if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
+                tell_cluster(self._preparation)
+            self.access_setup.start()
+
+    async def stop(self) -> None:
+        """End that work, and answer the clients that wait for changes."""
+        self.access_setup.stop()
+        await self.deliveries.stop()
+        self.changes.waiters.stop()
+
+    def routes(self) -> Iterator[ApiRoutes]:
+        """Yield the features' web applications for the API port."""
+        config, coordinator = self._preparation.config, self._kernel.coordinator
+        view, agreed_clock = self._kernel.cluster.view, self._kernel.cluster.agreed_clock
+        mirrors = self.deliveries.kinds["copy"]
+        assert isinstance(mirrors, Mirrors)
+        keys_api = KeysApi(self.keys, coordinator, agreed_clock)
+        s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
+        yield VersionsApi(coordinator).app
+        yield ChangesApi(self.changes).app
+        yield DeliveriesApi(coordinator, self.deliveries).app
+        yield MirrorsApi(mirrors).app
+        yield RemotesApi(mirrors).app
+        yield RestoreApi(coordinator, agreed_clock, config.lifecycle.day_seconds).app
+        yield SettingsApi(coordinator).app
+        yield keys_api.app
+        yield AccessApi(keys_api.describe, s3, config.cluster.name, partial(_addresses, view)).app
+        yield ConsoleApi(host_of(view.name), config.cluster.name).app
+
+    def s3(self) -> ApiRoutes:
+        """Return the web application of the S3 port."""
+        # Only a node with this port needs these modules, which take long to load.
+        from dynamo.features.s3.s3_api import S3Api
+        from dynamo.features.s3.store import S3Store
+
+        kernel, rng = self._kernel, self._kernel.env.dice()
+
+        def new_id() -> str:
+            return rng.randbytes(16).hex()
+
+        names = frozenset(name.lower() for name in (*kernel.settings.host_names, "localhost"))
+        store = S3Store(
+            kernel.coordinator,
+            new_id,
+            kernel.storage.buckets.access.keys,
+            kernel.cluster.agreed_clock,
+            in_thread=kernel.env.in_thread,
+            deliveries=self.deliveries,
+        )
+        return S3Api(store, self.gate, names, new_id).app
+
+    def readings(self) -> Iterable[Gauge]:
+        """Return the features' metrics."""
+        return delivery_readings(self.deliveries)
+
+
+def _build_feed(kernel: Kernel) -> FeedReader:
+    """Return the reader of feeds, and let the readers on all members ask this one."""
+    storage, cluster, replica = kernel.storage, kernel.cluster, kernel.replica
+    awaited = replica.read_dependencies.members_awaited
+    responder = FeedResponder(
+        cluster.view, storage.records, awaited, storage.hybrid, cluster.wall_ms
+    )
+    waiters = Waiters(kernel.env.reactor)
+    replica.local.handlers.update(responder.handlers() | {FeedWake: waiters.wake})
+    return FeedReader(kernel.coordinator, kernel.parts.keep_ms, waiters)
+
+
+def _build_deliveries(kernel: Kernel, config: Config, feed: FeedReader) -> DeliveryService:
+    """Return the deliveries. Register with the local replica the request that peers may send."""
+    events, coordinator, wall_ms = config.events, kernel.coordinator, kernel.cluster.wall_ms
+    own_ports = partial(list_own_ports, config, kernel.cluster.view)
+    outbound = Outbound(kernel.env.reactor, own_ports, config.proxies)
+    service = DeliveryService(coordinator, feed, outbound, wall_ms, events.keep_seconds)
+    service.add_kind(Webhooks(events.webhooks, outbound, wall_ms))
+    service.add_kind(Mirrors(coordinator, outbound, events.keep_seconds))
+    kernel.replica.local.handlers.update(service.handlers())
+    return service
+
+
+def list_own_ports(config: Config, view: Membership) -> Iterator[Address]:
+    """Yield the addresses of all members, as far as this node knows them."""
+    listen, advertise = config.listen, config.advertise
+    yield from filter(None, (listen.api, listen.cluster, listen.s3, listen.admin, advertise.s3))
+    for member in view.members():
+        for text in filter(None, (member.api, member.cluster, member.s3)):
+            with suppress(ValueError):
+                address = Address.parse(text)
+                yield address
+                if address.host == advertise.cluster.host and listen.cluster.is_wildcard:
+                    # The member runs on this machine, and may listen on all interfaces too.
+                    yield address._replace(host=listen.cluster.host)
+
+
+def _build_gate(kernel: Kernel, preparation: Preparation, keys: AccessKeys) -> Gate:
+    """Return the access control of the clients' ports."""
+    config = preparation.config
+    credentials = Credentials(
+        keys,
+        kernel.cluster.agreed_clock,
+        config.cluster.admin_token,
+        config.cluster.metrics_token,
+        requires_tls=bool(preparation.certificate_secrets),
+    )
+    find, share = partial(find_file, kernel.coordinator), config.limits.key_share
+    return Gate(credentials, kernel.storage.buckets, kernel.cluster.view, share, find)
+
+
+def build_audit(config: Config, wall_clock: Callable[[], float]) -> Audit | None:
+    """Return what records requests in the audit log, or None if the node has none.
+
+    Raise `ConfigError` if the file cannot be written.
+    """
+    path = config.log.audit
+    if path is None:
+        return None
+    try:
+        file = LogFile(str(path))
+    except OSError as error:
+        problem = (
+            f"{path} cannot be written ({error.strerror}); give a file in a folder that exists"
+        )
+        raise ConfigError("log.audit", f"{problem} and that this user can write to") from None
+    return AuditLog(file.write, config.log.audit_scope, wall_clock).record
+
+
+def _addresses(view: Membership) -> Iterator[str]:
+    """Yield the addresses for clients of the nodes that are up, this node first."""
+    nodes = sorted(host_statuses(view.members()), key=lambda node: node.name != host_of(view.name))
+    return (node.api for node in nodes if node.liveness == "alive")

@@ -1,0 +1,123 @@
+"""Builds what operators see of a node: problems, events, metrics, and their routes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from dynamo import __version__
+from dynamo.config import Config
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.assembly.certificates import FileCertificate, IssuedCertificate
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.metrics import Gauge
+from dynamo.node.features import Features
+from dynamo.node.greeting import warnings
+from dynamo.ops.background_api import BackgroundApi
+from dynamo.ops.cluster.operator_api import OperatorApi
+from dynamo.ops.cluster.ring_api import RingApi
+from dynamo.ops.cluster.ring_overview_api import RingOverviewApi
+from dynamo.ops.events.cluster_watch import ClusterWatch
+from dynamo.ops.events.event_streams import EventStreams
+from dynamo.ops.events.events_api import EventsApi
+from dynamo.ops.events.journal import Journal
+from dynamo.ops.metrics.gauges import readings
+from dynamo.ops.problems.api import ProblemsApi
+from dynamo.ops.problems.rules.snapshot import CertificateUse
+from dynamo.ops.problems.self_check import SelfCheck, build_processes
+from dynamo.ops.room.watch import RoomWatch
+
+
+class Ops:
+    """The self-check, the streams of events and the metrics of one kernel with its features."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        config: Config,
+        features: Features,
+        certificates: dict[CertificateUse, FileCertificate | IssuedCertificate],
+    ) -> None:
+        self._kernel, self._config, self._features = kernel, config, features
+        env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
+        self.self_check = SelfCheck(
+            config,
+            cluster.identity,
+            kernel.coordinator.defaults,
+            cluster.view,
+            storage.disk,
+            kernel.background,
+            env.reactor,
+            env.journal.tell,
+            features.asks_for_keys,
+            certificates,
+            RoomWatch(
+                storage.room_store, kernel.coordinator.totals, storage.buckets, storage.node_state
+            ),
+            build_processes(kernel.parts, cluster.identity),
+            features.deliveries,
+        )
+        self.streams = _build_streams(env.journal, self.self_check)
+        env.metrics.add_gauges(self._readings)
+
+    def routes(self) -> Iterator[ApiRoutes]:
+        """Yield the web applications for operators."""
+        kernel, config, check = self._kernel, self._config, self.self_check
+        env, view, changes = kernel.env, kernel.cluster.view, kernel.cluster.ring_changes
+        journal, problems = env.journal, check.of_host
+        yield OperatorApi(
+            cluster_name=config.cluster.name,
+            view=view,
+            coordinator=kernel.coordinator,
+            metrics=env.metrics,
+            why_not_ready=check.why_host_not_ready,
+            processes=check.processes,
+            repair=kernel.background.anti_entropy.iter_reports,
+            changing=changes,
+            underway=check.underway,
+            access="keys" if check.asks_for_keys else "open",
+            warnings=tuple(warnings(config, asks_for_keys=check.asks_for_keys)),
+            clock=env.reactor,
+            room=check.room,
+        ).app
+        n = config.replication.n
+        yield RingApi(view, changes, check.underway, env.in_thread, n, view.copy_counts).app
+        yield ProblemsApi(problems.latest, check.partitions, problems.refresh).app
+        yield BackgroundApi(kernel.background.runner, check.processes).app
+        hear_all = partial(_hear_all, view, journal)
+        yield EventsApi(journal.events, self.streams, hear_all, check.processes).app
+        yield RingOverviewApi(view, env.reactor).app
+
+    def _readings(self) -> Iterable[Gauge]:
+        kernel, storage, background = self._kernel, self._kernel.storage, self._kernel.background
+        yield from readings(
+            storage.records,
+            storage.engine,
+            storage.chunks,
+            kernel.cluster.view,
+            background.runner,
+            background.upkeep.scrub,
+            background.anti_entropy.counters,
+            kernel.replica.tombstone_responder,
+        )
+        yield from self.self_check.readings()
+        yield from kernel.limits.readings()
+        yield from self._features.readings()
+
+
+async def _hear_all(view: Membership, journal: Journal) -> None:
+    """Ask all members what happened on them."""
+    await view.refresh()
+    journal.hear(view.peers.infos())
+
+
+def _build_streams(journal: Journal, self_check: SelfCheck) -> EventStreams:
+    """Return the streams of events to clients."""
+    identity, view, clock = self_check.identity, self_check.view, self_check.clock
+    events, hear, problems = journal.events, journal.hear, self_check.of_host.latest
+    watch = ClusterWatch(events, view, problems, self_check.partitions, hear, clock)
+    cluster = identity.config.cluster.name
+    greeting = {"node": host_of(view.name), "version": __version__, "cluster": cluster}
+    return EventStreams(events, watch.look, clock, identity.boot, greeting)
