@@ -266,7 +266,7 @@ def _check_ports(config: Config, path: str, patience_s: float) -> Config:
 
 def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeService:
     """Return the service of a node that runs in this process."""
-    from dynamo.kernel.assembly.directory_opening import note_suspicion
+    from dynamo.kernel.storage.directory.opening import note_suspicion
 
     def prepare_restart() -> None:
         note_suspicion(config.node.data_dir)

@@ -16,8 +16,8 @@ from typing import Any
 
 import attrs
 
+from dynamo.config.member_settings import PORT_STEP, member_config
 from dynamo.config.schema import Config, ConfigError
-from dynamo.features.multicore.member_settings import PORT_STEP, member_config
 from dynamo.kernel.gossip.swim.member import (
     IDENTITY_MAX,
     INCARNATION_MAX,

@@ -85,7 +85,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     @property
     def host(self) -> str:
         """The name of the host. `name` is that of one of its members
-        (`dynamo.features.multicore.member_settings`)."""
+        (`dynamo.config.member_settings`)."""
         return host_of(self.name)
 
     @property

@@ -17,9 +17,9 @@ from typing import Any
 
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation, prepare
-from dynamo.kernel.assembly.directory_opening import open_directory
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.limits import OPEN_FILES, raise_open_files
+from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import OpenDisk
 from dynamo.node.node import Node
 from dynamo.runtime.worker_threads import Run, run_here

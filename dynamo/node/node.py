@@ -17,13 +17,13 @@ from twisted.internet.error import CannotListenError
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
 from dynamo.features.multicore.other_parts import keep_note
-from dynamo.http.optional_tls import OptionalTls
-from dynamo.http.site import Site
-from dynamo.kernel.assembly.certificates import (
+from dynamo.http.certificates import (
     FileCertificate,
     IssuedCertificate,
     client_certificate,
 )
+from dynamo.http.optional_tls import OptionalTls
+from dynamo.http.site import Site
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel

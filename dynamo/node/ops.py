@@ -7,8 +7,8 @@ from functools import partial
 
 from dynamo import __version__
 from dynamo.config import Config
+from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.routes import ApiRoutes
-from dynamo.kernel.assembly.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership

@@ -18,19 +18,19 @@ from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
 from dynamo.config.cores import find_own_core
+from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
 from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.directories import note_handed_over
-from dynamo.features.multicore.member_settings import member_config
 from dynamo.features.multicore.passing.link import link_address
 from dynamo.features.multicore.passing.owners import OwnerFinder
 from dynamo.features.multicore.passing.receiver import RequestReceiver
 from dynamo.features.multicore.passing.sender import RequestSender
 from dynamo.features.multicore.ports import listen_shared, with_free_port
-from dynamo.kernel.assembly.data_directory import OutOfRing
-from dynamo.kernel.assembly.directory_opening import note_suspicion
 from dynamo.kernel.assembly.limits import return_free_memory
 from dynamo.kernel.hosts import host_of, index_of
+from dynamo.kernel.storage.directory.identity import OutOfRing
+from dynamo.kernel.storage.directory.opening import note_suspicion
 from dynamo.node import Node
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node

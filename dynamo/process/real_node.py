@@ -39,8 +39,8 @@ def make_real_node(
 
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
-    from dynamo.kernel.assembly.directory_opening import open_directory
     from dynamo.kernel.assembly.limits import limit_open_files
+    from dynamo.kernel.storage.directory.opening import open_directory
     from dynamo.node import makeNode
 
     use_monotonic_time(reactor, NODE_CLOCK)

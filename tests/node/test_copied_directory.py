@@ -17,8 +17,8 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import formatEvent
 
 from dynamo.errors import PeerUnreachable
-from dynamo.kernel.assembly.data_directory import notice_copy
 from dynamo.kernel.membership.duplicate_node import TIED_S, DuplicateNodeCheck, must_yield
+from dynamo.kernel.storage.directory.identity import notice_copy
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.wire.node_info import NodeInfo

@@ -13,9 +13,9 @@ import pytest
 
 from dynamo.config import Config, load
 from dynamo.errors import DynamoError
-from dynamo.kernel.assembly.directory_opening import note_suspicion, open_directory
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.directory.opening import note_suspicion, open_directory
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.disk import LocalDisk
 from dynamo.kernel.storage.salvage import inspection

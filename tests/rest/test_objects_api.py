@@ -502,8 +502,8 @@ def test_every_error_has_a_status() -> None:
     of a node never reach a client."""
     at_start = (
         "dynamo.config.schema",
-        "dynamo.kernel.assembly.certificates",
-        "dynamo.kernel.assembly.data_directory",
+        "dynamo.http.certificates",
+        "dynamo.kernel.storage.directory.identity",
     )
     pending: list[type[BaseException]] = [DynamoError]
     while pending:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from dynamo.features.multicore.member_settings import member_directory
+from dynamo.config.member_settings import member_directory
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.storage.disk.files import sync_directory
 from dynamo.kernel.storage.disk.set_aside import has_entries

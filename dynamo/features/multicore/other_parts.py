@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dynamo.config import Config
-from dynamo.features.multicore.member_settings import member_directory
+from dynamo.config.member_settings import member_directory
 from dynamo.kernel.hosts import PROCESSES_MAX, hosts_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.ring.layout.layout import Layout

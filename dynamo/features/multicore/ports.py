@@ -9,7 +9,7 @@ from twisted.internet.error import CannotListenError
 
 from dynamo.config import Address, Config
 from dynamo.config.machine_check import is_free
-from dynamo.features.multicore.member_settings import member_config
+from dynamo.config.member_settings import member_config
 from dynamo.kernel.hosts import PROCESSES_MAX
 
 SPARE_PORTS = 4

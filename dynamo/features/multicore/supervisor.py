@@ -21,10 +21,10 @@ from twisted.python.failure import Failure
 
 from dynamo import log as logging
 from dynamo.config.first_start import Preparation
+from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore import directories, ports, supervisor_messages
 from dynamo.features.multicore.child import Child
 from dynamo.features.multicore.log_relay import LogRelay
-from dynamo.features.multicore.member_settings import member_directory
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.worker_threads import Run
 

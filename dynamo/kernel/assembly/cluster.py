@@ -7,8 +7,7 @@ from functools import partial
 
 import msgspec
 
-from dynamo.kernel.assembly.certificates import member_certificate
-from dynamo.kernel.assembly.data_directory import notice_copy
+from dynamo.http.certificates import member_certificate
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
@@ -30,6 +29,7 @@ from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.directory.identity import notice_copy
 from dynamo.kernel.storage.state.protocol_store import ProtocolStore
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo

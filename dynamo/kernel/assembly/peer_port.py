@@ -7,9 +7,9 @@ from typing import Any
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.browser_guard import only_members
+from dynamo.http.certificates import takes_plain
 from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.optional_tls import OptionalTls
-from dynamo.kernel.assembly.certificates import takes_plain
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.limits import SharedLimits

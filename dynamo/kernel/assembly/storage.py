@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from dynamo.kernel.assembly.data_directory import check_directory
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.directory.identity import check_directory
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.key_index import KeyIndex

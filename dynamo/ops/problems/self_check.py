@@ -21,8 +21,8 @@ from dynamo.config import Config
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.multicore.host_problems import HostProblems
 from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.background_tasks import BackgroundTasks
-from dynamo.kernel.assembly.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, problem_began, problem_ended

@@ -18,9 +18,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from dynamo import log
 from dynamo.config import Address, Config, ConfigError, build, cores, parsing
 from dynamo.config.machine_check import check_usable
+from dynamo.config.member_settings import member_config
 from dynamo.features.multicore import directories, ports
 from dynamo.features.multicore.log_relay import LogRelay
-from dynamo.features.multicore.member_settings import member_config
 from dynamo.features.multicore.metrics_pages import join_pages
 from dynamo.kernel.metrics import Gauge, Metrics
 from dynamo.kernel.peers.member_tls import certified_names

@@ -9,12 +9,12 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.config import Config
+from dynamo.config.member_settings import member_config
 from dynamo.errors import DynamoError
-from dynamo.features.multicore.member_settings import member_config
 from dynamo.features.multicore.other_parts import OTHER_PARTS, write_note
-from dynamo.kernel.assembly.directory_opening import open_directory
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.directory.opening import open_directory
 from tests.node.test_directory_opening import config_of
 from tests.support.disk import now
 

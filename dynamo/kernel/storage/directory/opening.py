@@ -20,9 +20,9 @@ from dynamo.config import Config
 from dynamo.config.verbatim import note_verbatim
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.features.multicore.other_parts import is_missed_by_others
-from dynamo.kernel.assembly.data_directory import check_owner
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.actors import node_of, random_epoch
+from dynamo.kernel.storage.directory.identity import check_owner
 from dynamo.kernel.storage.disk.disk import HELD_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import DirectoryLock, make_private_folder
