@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from dynamo.kernel.wire.member_certificates import CertificateWithKey
+from dynamo.text.pem import CertificateWithKey
 
 VALID_DAYS = 397
 """Browsers refuse certificates that are valid for much longer than a year."""

@@ -6,15 +6,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
 from dynamo.errors import DynamoError
-from dynamo.features.deliveries.rules.proxies import Proxies
 from dynamo.features.feed.rules.listening import KEEP_S
-from dynamo.features.webhooks.rules.webhooks import Webhook
 from dynamo.kernel.settings import Seconds, Settings
 
 UNKNOWN_SOURCE = "configuration"
@@ -40,6 +39,51 @@ class LifecycleConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
 
     day_seconds: Seconds = 86400.0
     """Length of a day in the rules. Only tests shorten it, because they cannot wait for days."""
+
+
+class Webhook(msgspec.Struct, frozen=True, kw_only=True):
+    """A receiver of events, as the configuration describes it."""
+
+    url: str
+
+    token: str = ""
+    """The password in the header `Authorization` of each request."""
+
+    secret: str = ""
+    """The key with which each request is signed."""
+
+    ca: str = ""
+    """The authorities to trust in place of the system's, in the PEM format."""
+
+    records_per_request: int = 1
+    """Many receivers read only the first record, because S3 never sends a second one."""
+
+    requests_at_once: int = 8
+    """The limit for each member, for all buckets together. A slow receiver gets fewer."""
+
+    timeout: float = 10.0
+    """Seconds that the receiver has for its answer."""
+
+    def __repr__(self) -> str:
+        # A log line or a traceback must not show a secret, and the URL may be one.
+        return "Webhook(...)"
+
+
+class Proxies(msgspec.Struct, frozen=True):
+    """`http_proxy`, `https_proxy` and `no_proxy`. A wrong one stops deliveries, but no node."""
+
+    http: str = ""
+    https: str = ""
+    exceptions: str = ""
+
+    @classmethod
+    def read(cls, environ: Mapping[str, str]) -> Proxies:
+        """Return the proxies of an environment. A name in small letters wins, as for curl."""
+        names = ("http_proxy", "https_proxy", "no_proxy")
+        return cls(*(environ.get(name, environ.get(name.upper(), "")).strip() for name in names))
+
+    def __repr__(self) -> str:
+        return "Proxies(...)"  # They may have passwords.
 
 
 class EventsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

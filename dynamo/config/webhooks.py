@@ -8,14 +8,13 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from dynamo.config.schema import ConfigError
+from dynamo.config.schema import ConfigError, Webhook
 from dynamo.config.secret_files import read_secret
 from dynamo.config.validation import NOT_REPLACED, misread, shown
-from dynamo.features.deliveries.rules.addresses import parse_url
-from dynamo.features.webhooks.rules.webhooks import Webhook
 from dynamo.kernel.settings import Seconds
 from dynamo.text.pem import read_certificates
 from dynamo.text.text import has_variable
+from dynamo.text.urls import parse_url
 from dynamo.text.values import Misread, describe_type, read_values
 
 SECTION = "events.webhooks"
@@ -88,7 +87,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
         return value
     if key == "ca":
         # Commands read the configuration too, and the modules for TLS take long to load.
-        from dynamo.features.deliveries.trust import read_authorities
+        from dynamo.http.certificates import read_authorities
 
         text = read_certificates((base / value).read_bytes())
         read_authorities(text)

@@ -13,12 +13,11 @@ import msgspec
 from dynamo.config.doubts import find_doubts
 from dynamo.config.environment import locate, override
 from dynamo.config.parsing import build
-from dynamo.config.schema import Config, ConfigError
+from dynamo.config.schema import Config, ConfigError, Proxies
 from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_secrets
 from dynamo.config.variables import expand
 from dynamo.config.verbatim import NOTE, find_verbatim, is_verbatim
 from dynamo.config.yaml_text import parse, read_text
-from dynamo.features.deliveries.rules.proxies import Proxies
 from dynamo.kernel.storage.disk.files import remedy
 
 NO_FILE = os.devnull

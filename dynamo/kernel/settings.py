@@ -14,13 +14,15 @@ from typing import Annotated, Literal, NamedTuple
 import attrs
 import msgspec
 
-from dynamo.kernel.background.admission import TARGET_S
 from dynamo.kernel.gossip.swim.settings import PROFILES, GossipSettings
 from dynamo.kernel.hosts import host_of, index_of
 from dynamo.text.values import RATE, SECONDS, SHARE, SIZE
 
 Seconds = Annotated[float, SECONDS]
 Bytes = Annotated[int, SIZE]
+
+TARGET_S = 0.05
+"""Default target for the 99th percentile of client latencies, in seconds."""
 
 
 class Address(NamedTuple):

@@ -17,14 +17,17 @@ from typing import Any
 
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation, prepare
+from dynamo.config.verbatim import note_verbatim
+from dynamo.features.multicore.other_parts import is_missed_by_others
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.assembly.limits import OPEN_FILES, raise_open_files
 from dynamo.kernel.storage.directory.opening import open_directory
-from dynamo.kernel.storage.disk.disk import OpenDisk
+from dynamo.kernel.storage.disk.disk import LocalDisk, OpenDisk
+from dynamo.kernel.storage.disk.files import make_private_folder
 from dynamo.node.node import Node
+from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
 from dynamo.runtime.worker_threads import Run, run_here
 
-__all__ = ["Node", "makeNode", "raise_open_files"]
+__all__ = ["Node", "makeNode", "open_data_directory", "raise_open_files"]
 
 
 def makeNode(
@@ -47,7 +50,7 @@ def makeNode(
     process may open. A member of a host gets the `preparation` that its supervisor has made.
     """
     preparation = preparation or prepare(config, os.urandom)
-    open_disk = open_disk or partial(open_directory, preparation.config, reactor)
+    open_disk = open_disk or partial(open_data_directory, preparation.config, reactor)
     env = Environment(
         reactor=reactor,
         rng=rng,
@@ -58,3 +61,13 @@ def makeNode(
         open_files=open_files,
     )
     return Node(preparation, env)
+
+
+def open_data_directory(
+    config: Config, reactor: Any, on_damage: Callable[[str], object] = lambda why: None
+) -> LocalDisk:
+    """Return the disk in `node.data_dir`, as `open_directory` does for the kernel alone."""
+    if config.node.process == 0:
+        make_private_folder(str(config.node.data_dir))
+        note_verbatim(config.node.data_dir, config.verbatim)
+    return open_directory(config, reactor, on_damage, is_missed=is_missed_by_others(config))

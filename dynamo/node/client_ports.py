@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 import attrs
@@ -10,8 +11,11 @@ from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.task import deferLater
 
 from dynamo.config import Address, Config
+from dynamo.config.client_certificates import issue
+from dynamo.config.first_start import Preparation
 from dynamo.features.access.gate import Gate, without_operators
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
+from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
 from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import AccessCheck, Site
@@ -101,3 +105,23 @@ def _client_ports(config: Config) -> tuple[set[str], set[str]]:
     listen, advertise = config.listen, config.advertise
     apis = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
     return apis, {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
+
+
+def client_certificate(
+    preparation: Preparation, seconds: Callable[[], float], wall_clock: Callable[[], float]
+) -> FileCertificate | IssuedCertificate | None:
+    """Return the certificate of a node, or None if its clients talk without TLS.
+
+    `seconds` is a monotonic clock, and `wall_clock` returns seconds since the epoch. Raise
+    `BadCertificate` if the operator's files do not work.
+    """
+    config, secrets = preparation.config, preparation.certificate_secrets
+    if config.tls.cert is not None and config.tls.key is not None:
+        files = config.tls.cert, config.tls.key
+        return FileCertificate(files, partial(load_for_clients, *files), seconds)
+    if not secrets:
+        return None
+    hosts = ("localhost", "127.0.0.1", "::1", *config.host_names)
+    return IssuedCertificate(
+        lambda: issue(secrets[0], config.cluster.name, hosts, wall_clock()), seconds
+    )

@@ -17,11 +17,7 @@ from twisted.internet.error import CannotListenError
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
 from dynamo.features.multicore.other_parts import keep_note
-from dynamo.http.certificates import (
-    FileCertificate,
-    IssuedCertificate,
-    client_certificate,
-)
+from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.site import Site
 from dynamo.kernel.assembly.cluster import ClusterParts
@@ -29,7 +25,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.files import remedy
 from dynamo.log import make_logger
-from dynamo.node.client_ports import ClientPorts, client_sites
+from dynamo.node.client_ports import ClientPorts, client_certificate, client_sites
 from dynamo.node.features import Features, build_seams
 from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.ops import Ops

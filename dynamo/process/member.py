@@ -27,7 +27,6 @@ from dynamo.features.multicore.passing.owners import OwnerFinder
 from dynamo.features.multicore.passing.receiver import RequestReceiver
 from dynamo.features.multicore.passing.sender import RequestSender
 from dynamo.features.multicore.ports import listen_shared, with_free_port
-from dynamo.kernel.assembly.limits import return_free_memory
 from dynamo.kernel.hosts import host_of, index_of
 from dynamo.kernel.storage.directory.identity import OutOfRing
 from dynamo.kernel.storage.directory.opening import note_suspicion
@@ -37,6 +36,7 @@ from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects,
 from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.process.signals import allow_more_stops
 from dynamo.runtime import stalls
+from dynamo.runtime.process_limits import return_free_memory
 
 LOOK_S = 0.1
 """Seconds between two reports while the member does not serve clients. They grow to `LOOK_MAX_S`.

@@ -39,9 +39,8 @@ def make_real_node(
 
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
-    from dynamo.kernel.assembly.limits import limit_open_files
-    from dynamo.kernel.storage.directory.opening import open_directory
-    from dynamo.node import makeNode
+    from dynamo.node import makeNode, open_data_directory
+    from dynamo.runtime.process_limits import limit_open_files
 
     use_monotonic_time(reactor, NODE_CLOCK)
     damaged = partial(reactor.callFromThread, on_damage)
@@ -50,7 +49,7 @@ def make_real_node(
         reactor=reactor,
         rng=random.Random(int.from_bytes(os.urandom(32), "big")),
         wall_clock=time.time,
-        open_disk=partial(open_directory, config, reactor, damaged),
+        open_disk=partial(open_data_directory, config, reactor, damaged),
         aside=run_in_pool(reactor),
         open_files=limit_open_files(reactor),
         **of_host,

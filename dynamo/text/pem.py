@@ -43,6 +43,16 @@ _DER = (
 """The first bytes of each binary form, as Windows and Java export them, with its label in PEM."""
 
 
+class CertificateWithKey(NamedTuple):
+    """A certificate, perhaps with those of its authorities, and its private key, in PEM."""
+
+    certificate: bytes
+    key: bytes
+
+    def __repr__(self) -> str:
+        return "CertificateWithKey(...)"  # A log line or a traceback must not show the key.
+
+
 class _Block(NamedTuple):
     label: str
     content: bytes

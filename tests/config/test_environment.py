@@ -8,9 +8,9 @@ import pytest
 
 from dynamo.config import Address, ConfigError, load
 from dynamo.config.environment import VARIABLES
+from dynamo.config.schema import Webhook
 from dynamo.config.validation import RULES
 from dynamo.config.yaml_file import NO_FILE
-from dynamo.features.webhooks.rules.webhooks import Webhook
 
 FILE = """
 node: {name: n1, zone: z1}

@@ -33,20 +33,14 @@ from twisted.internet.testing import StringTransport
 from dynamo.config import build
 from dynamo.config.client_certificates import client_authorities, issue
 from dynamo.config.first_start import Preparation
-from dynamo.http.certificates import (
-    LOOK_S,
-    RENEW_S,
-    BadCertificate,
-    FileCertificate,
-    client_certificate,
-    member_certificate,
-    takes_plain,
-)
+from dynamo.http.certificates import LOOK_S, RENEW_S, BadCertificate, FileCertificate
 from dynamo.http.connections import Connections
 from dynamo.http.optional_tls import ONLY_TLS, SILENT_S, OptionalTls
 from dynamo.kernel.gossip.swim.member import MemberRecord
+from dynamo.kernel.peers.certificates import member_certificate, takes_plain
 from dynamo.kernel.peers.member_tls import MemberDialler, MemberTls
 from dynamo.kernel.wire.member_certificates import authority, certified_name
+from dynamo.node.client_ports import client_certificate
 from tests.support.logs import hearing
 
 NOW = datetime.now(UTC).timestamp()

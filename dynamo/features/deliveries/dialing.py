@@ -21,8 +21,9 @@ from twisted.internet.interfaces import (
 )
 from zope.interface import implementer
 
-from dynamo.features.deliveries.rules.addresses import IpAddress, TargetUrl, can_reach, read_ip
+from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, read_ip
 from dynamo.features.deliveries.targets import DeliveryFailed
+from dynamo.text.urls import TargetUrl
 
 CONNECT_S = 5.0
 """Seconds to look up a name, and again to connect to each of its addresses."""

@@ -20,13 +20,15 @@ from twisted.web.http_headers import Headers, InvalidHeaderName
 from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResponse
 from zope.interface import implementer
 
+from dynamo.config.schema import Proxies
 from dynamo.features.deliveries.dialing import Dialer
 from dynamo.features.deliveries.exchange import ClosedEarly, Patience, TargetAnswer, TargetExchange
 from dynamo.features.deliveries.routes import Route, explain_refusal
-from dynamo.features.deliveries.rules.addresses import DELIVERY_HEADER, TargetUrl, parse_url
-from dynamo.features.deliveries.rules.proxies import Proxies
+from dynamo.features.deliveries.rules.addresses import DELIVERY_HEADER
+from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.deliveries.trust import TargetTrust
+from dynamo.text.urls import TargetUrl, parse_url
 
 ANSWER_BYTES_MAX = 64 * 1024
 TIMEOUT_S = 10.0
@@ -167,7 +169,7 @@ class TargetClient:
         if self._route is None:
             outbound = self._outbound
             try:
-                proxy = outbound.proxies.find(self.url)
+                proxy = find_proxy(outbound.proxies, self.url)
             except ValueError as error:
                 raise DeliveryFailed(str(error), is_down=True) from None
             self._route = Route(outbound.dialer, outbound.reactor, self.url, self._trust, proxy)

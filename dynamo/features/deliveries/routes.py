@@ -17,10 +17,10 @@ from twisted.python.failure import Failure
 
 from dynamo.features.deliveries.dialing import Dialer
 from dynamo.features.deliveries.exchange import HEAD_BYTES_MAX, GuardedTransport
-from dynamo.features.deliveries.rules.addresses import TargetUrl
 from dynamo.features.deliveries.rules.proxies import Proxy
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.deliveries.trust import TargetTrust
+from dynamo.text.urls import TargetUrl
 
 TUNNEL_S = 15.0
 """Seconds that a proxy has to connect to a target."""

@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from zope.interface import implementer
 
 from dynamo.features.deliveries.rules.addresses import read_ip
+from dynamo.http.certificates import read_authorities
 
 _UNSIGNED = (
     "No trusted authority has signed it. If the authority is your own, give the target its file as "
@@ -35,14 +36,6 @@ class Untrusted(SSL.Error):
     def __init__(self, why: str) -> None:
         super().__init__([("", "", "certificate verify failed")])  # Twisted reads this form.
         self.why = f"The certificate is not valid. {why}"
-
-
-def read_authorities(ca: str) -> list[x509.Certificate]:
-    """Return the certificates in a PEM text. Raise `ValueError` if it has none."""
-    try:
-        return x509.load_pem_x509_certificates(ca.encode())
-    except ValueError:
-        raise ValueError("has no certificate in the PEM format") from None
 
 
 @implementer(IOpenSSLClientConnectionCreator)

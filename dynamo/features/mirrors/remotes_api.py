@@ -11,8 +11,6 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import NoSuchBucket, Refused
-from dynamo.features.deliveries.rules.addresses import parse_url
-from dynamo.features.deliveries.trust import read_authorities
 from dynamo.features.mirrors.rules.mirrors import (
     Remote,
     bad_mirror,
@@ -20,6 +18,7 @@ from dynamo.features.mirrors.rules.mirrors import (
     check_remote_name,
 )
 from dynamo.features.mirrors.service import Mirrors
+from dynamo.http.certificates import read_authorities
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
@@ -29,6 +28,7 @@ from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.keys import StoreKey
 from dynamo.text.pem import read_certificates
+from dynamo.text.urls import parse_url
 from dynamo.text.values import RATE
 
 BODY_BYTES_MAX = 32 * 1024

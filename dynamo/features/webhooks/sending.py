@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.web.http import stringToDatetime
 
+from dynamo.config.schema import Webhook
 from dynamo.features.deliveries.exchange import NoAnswer, TargetAnswer
 from dynamo.features.deliveries.outbound import Outbound
 from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
@@ -21,7 +22,7 @@ from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.listening import NOTIFICATION
 from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
-from dynamo.features.webhooks.rules.webhooks import EventRule, Notification, Webhook
+from dynamo.features.webhooks.rules.webhooks import EventRule, Notification
 from dynamo.kernel.model.bucket import Bucket
 
 _OF_ALL_FILES = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))

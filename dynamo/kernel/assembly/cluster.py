@@ -7,7 +7,6 @@ from functools import partial
 
 import msgspec
 
-from dynamo.http.certificates import member_certificate
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
@@ -23,6 +22,7 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
 from dynamo.kernel.peers.batch_queue import BatchQueue
+from dynamo.kernel.peers.certificates import member_certificate
 from dynamo.kernel.peers.http_client import peer_client
 from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.kernel.peers.remote import RemoteReplica

@@ -7,12 +7,8 @@ whose memory is full of each other's chunks can still free it.
 
 from __future__ import annotations
 
-import ctypes
-import resource
 from collections.abc import Callable, Iterable
 from typing import Any
-
-from twisted.internet.selectreactor import SelectReactor
 
 from dynamo.features.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.http.browser_guard import Guard
@@ -23,9 +19,9 @@ from dynamo.http.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Wa
 from dynamo.http.spool import Spool
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
-from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
+from dynamo.runtime.process_limits import OPEN_FILES, return_free_memory
 
 PEERS_PART = 0.25
 """The part of the memory that is reserved for requests of peers."""
@@ -33,56 +29,11 @@ PEERS_PART = 0.25
 FILES_KEPT_MAX = 4096
 """Most open files that are reserved. Half of them are for peers and half for the disk."""
 
-OPEN_FILES = 65_536
-"""Open files that a process asks for if the system sets no limit."""
-
-SELECT_FILES = 1024
-"""Open files that `select` can watch. It is Twisted's default on macOS."""
-
 BODY_SLACK = 1024 * 1024
 """Bytes that a form may have besides the uploaded file, for its other fields and the boundaries."""
 
 PEER_BODY_MAX = 64 * 1024 * 1024
 """Largest request body in bytes that a peer may send."""
-
-log = make_logger()
-
-
-def raise_open_files() -> int:
-    """Let this process open as many files as the system allows. Return that number."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else hard
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            return wanted
-        except (ValueError, OSError):
-            pass  # Some systems have a lower limit than they say, so the soft limit stays.
-    return OPEN_FILES if soft == resource.RLIM_INFINITY else soft
-
-
-def limit_open_files(reactor: Any) -> int:
-    """Let this process open as many files as its reactor can watch. Return that number."""
-    if not isinstance(reactor, SelectReactor):
-        return raise_open_files()
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = SELECT_FILES if hard == resource.RLIM_INFINITY else min(hard, SELECT_FILES)
-    if soft != most:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
-    log.warn(
-        "Twisted's reactor `select` can watch only {most} files, so this node takes {half} client "
-        "connections at once. For more, start it with `twistd --reactor=kqueue` on macOS.",
-        most=most,
-        half=most // 2,
-    )
-    return most
-
-
-def return_free_memory() -> None:
-    """Give the memory that this process has freed back to the system. glibc would keep it."""
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    if trim is not None:
-        trim(0)
 
 
 class SharedLimits:

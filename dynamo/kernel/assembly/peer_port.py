@@ -7,7 +7,6 @@ from typing import Any
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.browser_guard import only_members
-from dynamo.http.certificates import takes_plain
 from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.kernel.assembly.cluster import ClusterParts
@@ -16,6 +15,7 @@ from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.peers.api import PeerApi
+from dynamo.kernel.peers.certificates import takes_plain
 from dynamo.kernel.settings import Settings
 
 PEER_GRACE_S = 1.0

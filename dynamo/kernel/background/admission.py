@@ -32,8 +32,7 @@ from collections.abc import Iterable
 
 import attrs
 
-TARGET_S = 0.05
-"""Default target for the 99th percentile of client latencies, in seconds."""
+from dynamo.kernel.settings import TARGET_S
 
 FLOOR = 0.05
 """Lowest share of time for background work."""

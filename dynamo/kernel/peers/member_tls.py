@@ -24,12 +24,8 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from zope.interface import implementer
 
 from dynamo.kernel.hosts import PROCESSES_MAX, member_name
-from dynamo.kernel.wire.member_certificates import (
-    CertificateWithKey,
-    authority,
-    certified_name,
-    certify,
-)
+from dynamo.kernel.wire.member_certificates import authority, certified_name, certify
+from dynamo.text.pem import CertificateWithKey
 
 
 def member_context(shown: CertificateWithKey, authorities: bytes) -> SSL.Context:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import hashlib
 from datetime import UTC, datetime
 
-import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -21,15 +20,9 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
+from dynamo.text.pem import CertificateWithKey
+
 _BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
-
-
-@attrs.frozen
-class CertificateWithKey:
-    """The certificate of one process and its private key, in PEM."""
-
-    certificate: bytes
-    key: bytes = attrs.field(repr=False)
 
 
 def certified_name(member: str) -> str:

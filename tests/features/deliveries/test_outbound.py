@@ -12,9 +12,10 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.features.deliveries.outbound import ANSWER_BYTES_MAX, TIMEOUT_S, Outbound
-from dynamo.features.deliveries.rules.addresses import can_reach, parse_url, read_ip
+from dynamo.features.deliveries.rules.addresses import can_reach, read_ip
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.sim.world.reactor import MachineNames
+from dynamo.text.urls import parse_url
 from tests.support.cluster import GossipCluster, body_of
 from tests.support.receiver import IP, PORT, URL, Receiver
 

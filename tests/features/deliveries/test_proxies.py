@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from dynamo.config.schema import Proxies
 from dynamo.features.deliveries.outbound import Outbound
-from dynamo.features.deliveries.rules.addresses import parse_url
-from dynamo.features.deliveries.rules.proxies import Proxies
+from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.sim.world.reactor import Reactor
+from dynamo.text.urls import parse_url
 from tests.support.cluster import GossipCluster, body_of
 from tests.support.proxy import ProxyServer, with_tls
 from tests.support.receiver import IP, PORT, Receiver
@@ -123,13 +124,13 @@ def test_neither_the_target_nor_the_proxy_may_be_a_port_of_the_cluster(scheme, o
 )
 def test_no_proxy_names_domains_addresses_and_networks(no_proxy, direct, proxied) -> None:
     proxies = Proxies.read({"HTTP_PROXY": "proxy:3128", "NO_PROXY": no_proxy})
-    assert proxies.find(parse_url(f"http://{direct}")) is None
-    assert proxies.find(parse_url(f"http://{proxied}")).url.authority == "proxy:3128"
+    assert find_proxy(proxies, parse_url(f"http://{direct}")) is None
+    assert find_proxy(proxies, parse_url(f"http://{proxied}")).url.authority == "proxy:3128"
 
 
 def test_each_scheme_has_its_variable_and_small_letters_win() -> None:
     plain, secure = parse_url("http://localhost"), parse_url("https://localhost")
     environ = {"http_proxy": "", "HTTP_PROXY": "127.0.0.1:1", "HTTPS_PROXY": "127.0.0.1:2"}
-    assert Proxies.read(environ).find(plain) is None
-    assert Proxies.read(environ).find(secure).url.port == 2
-    assert Proxies.read({**environ, "no_proxy": "*"}).find(secure) is None
+    assert find_proxy(Proxies.read(environ), plain) is None
+    assert find_proxy(Proxies.read(environ), secure).url.port == 2
+    assert find_proxy(Proxies.read({**environ, "no_proxy": "*"}), secure) is None

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.deliveries.rules.addresses import parse_url
 from dynamo.features.mirrors.other_store.header_text import (
     is_plain,
     is_same_text,
@@ -15,6 +14,7 @@ from dynamo.features.mirrors.other_store.header_text import (
 )
 from dynamo.features.mirrors.other_store.signing import guess_region
 from dynamo.text.keys import read_store_key
+from dynamo.text.urls import parse_url
 
 
 @pytest.mark.parametrize(

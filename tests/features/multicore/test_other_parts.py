@@ -14,13 +14,13 @@ from dynamo.errors import DynamoError
 from dynamo.features.multicore.other_parts import OTHER_PARTS, write_note
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.storage.directory.opening import open_directory
+from dynamo.node import open_data_directory
 from tests.node.test_directory_opening import config_of
 from tests.support.disk import now
 
 
 def start(config: Config) -> None:
-    disk = open_directory(config, Mock(seconds=lambda: 0.0))
+    disk = open_data_directory(config, Mock(seconds=lambda: 0.0))
     disk.engine.close()
     now(disk.stop())
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
 from ipaddress import ip_network
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
-import msgspec
-
-from dynamo.features.deliveries.rules.addresses import TargetUrl, parse_url, read_ip
+from dynamo.config.schema import Proxies
+from dynamo.features.deliveries.rules.addresses import read_ip
+from dynamo.text.urls import TargetUrl, parse_url
 
 
 class Proxy(NamedTuple):
@@ -25,40 +24,24 @@ class Proxy(NamedTuple):
     """The value of `Proxy-Authorization`, or b"" without a user and a password."""
 
 
-class Proxies(msgspec.Struct, frozen=True):
-    """The three variables as they are written. A wrong one stops deliveries, but no node."""
+def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
+    """Return the proxy for a target, or None to call it directly.
 
-    http: str = ""
-    https: str = ""
-    exceptions: str = ""
-
-    @classmethod
-    def read(cls, environ: Mapping[str, str]) -> Proxies:
-        """Return the proxies of an environment. A name in small letters wins, as for curl."""
-        names = ("http_proxy", "https_proxy", "no_proxy")
-        return cls(*(environ.get(name, environ.get(name.upper(), "")).strip() for name in names))
-
-    def find(self, target: TargetUrl) -> Proxy | None:
-        """Return the proxy for a target, or None to call it directly.
-
-        Raise `ValueError` with a sentence if the variable is not valid.
-        """
-        text = self.https if target.scheme == "https" else self.http
-        entries = re.findall(r"[^\s,]+", self.exceptions.lower())
-        if not text or any(_is_excepted(target, entry) for entry in entries):
+    Raise `ValueError` with a sentence if the variable is not valid.
+    """
+    text = proxies.https if target.scheme == "https" else proxies.http
+    entries = re.findall(r"[^\s,]+", proxies.exceptions.lower())
+    if not text or any(_is_excepted(target, entry) for entry in entries):
+        return None
+    is_local = _is_loopback(target.host)
+    try:
+        proxy = _parse_proxy(text, f"{target.scheme}_proxy")
+    except ValueError:
+        if is_local:
             return None
-        is_local = _is_loopback(target.host)
-        try:
-            proxy = _parse_proxy(text, f"{target.scheme}_proxy")
-        except ValueError:
-            if is_local:
-                return None
-            raise
-        # On another machine, such an address would mean that machine.
-        return None if is_local and not _is_loopback(proxy.url.host) else proxy
-
-    def __repr__(self) -> str:
-        return "Proxies(...)"  # They may have passwords.
+        raise
+    # On another machine, such an address would mean that machine.
+    return None if is_local and not _is_loopback(proxy.url.host) else proxy
 
 
 def _parse_proxy(text: str, variable: str) -> Proxy:

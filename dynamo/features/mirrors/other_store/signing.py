@@ -17,9 +17,9 @@ from dynamo.features.access.rules.signature_v4 import (
     sign,
     signing_key,
 )
-from dynamo.features.deliveries.rules.addresses import TargetUrl
 from dynamo.features.mirrors.other_store.refusals import StoreRefused
 from dynamo.text.keys import StoreKey
+from dynamo.text.urls import TargetUrl
 
 USUAL_REGION = "us-east-1"
 

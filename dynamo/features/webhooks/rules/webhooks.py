@@ -31,34 +31,6 @@ UPLOADED = "::uploaded"
 """The metadata of a file that was copied onto itself there. It has the result of `name_upload`."""
 
 
-class Webhook(msgspec.Struct, frozen=True, kw_only=True):
-    """A receiver of events, as the configuration describes it."""
-
-    url: str
-
-    token: str = ""
-    """The password in the header `Authorization` of each request."""
-
-    secret: str = ""
-    """The key with which each request is signed."""
-
-    ca: str = ""
-    """The authorities to trust in place of the system's, in the PEM format."""
-
-    records_per_request: int = 1
-    """Many receivers read only the first record, because S3 never sends a second one."""
-
-    requests_at_once: int = 8
-    """The limit for each member, for all buckets together. A slow receiver gets fewer."""
-
-    timeout: float = 10.0
-    """Seconds that the receiver has for its answer."""
-
-    def __repr__(self) -> str:
-        # A log line or a traceback must not show a secret, and the URL may be one.
-        return "Webhook(...)"
-
-
 class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One entry of S3's `NotificationConfiguration`: which events go to which webhook."""
 

@@ -16,12 +16,10 @@ from typing import Any
 
 import attrs
 
-from dynamo.config import Config
-from dynamo.config.verbatim import note_verbatim
 from dynamo.errors import Corrupt, DynamoError
-from dynamo.features.multicore.other_parts import is_missed_by_others
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.actors import node_of, random_epoch
+from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import check_owner
 from dynamo.kernel.storage.disk.disk import HELD_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -63,14 +61,19 @@ def note_suspicion(where: Path) -> None:
 
 
 def open_directory(
-    config: Config, reactor: Any, on_damage: Callable[[str], object] = lambda why: None
+    config: Settings,
+    reactor: Any,
+    on_damage: Callable[[str], object] = lambda why: None,
+    *,
+    is_missed: bool = False,
 ) -> LocalDisk:
     """Return the disk of a node. Raises `DynamoError` or `OSError` if the node must not start.
 
     `on_damage` is called in any thread, with the reason, if the store turns out damaged later. The
-    next start repairs it.
+    next start repairs it. `is_missed` is True if the directory is known to have had the only copies
+    of files.
     """
-    opening = _Opening(config, Random(os.urandom(32)))
+    opening = _Opening(config, Random(os.urandom(32)), is_missed)
     opening.prepare()
 
     def damaged(why: str) -> None:
@@ -90,8 +93,9 @@ def open_directory(
 class _Opening:
     """One start of a node."""
 
-    config: Config
+    config: Settings
     rng: Random
+    is_missed: bool
     label: ChunkLabel | None = None
     found: Inspection = attrs.field(factory=Inspection)
 
@@ -109,8 +113,6 @@ class _Opening:
     def prepare(self, damage: str = "") -> None:
         """Check the directory, and rebuild its store if that is damaged, or has this `damage`."""
         make_private_folder(str(self.config.node.data_dir))
-        if self.config.node.process == 0:
-            note_verbatim(self.config.node.data_dir, self.config.verbatim)
         self.label = read_label(self.config.node.data_dir)
         if not any(os.path.lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE)):
             self._check_store_is_new()
@@ -163,7 +165,7 @@ class _Opening:
                 "a disk of its own, mount that. If it was moved, move it back.",
                 "the store is lost",
             )
-        elif is_missed_by_others(self.config):
+        elif self.is_missed:
             self._refuse(
                 f"{self.config.node.data_dir} has no store, but this node keeps a part of its "
                 "files there, and no other node has copies. If that folder is on a disk of its "

@@ -1,0 +1,56 @@
+"""The open files and the memory that the system gives to this process."""
+
+from __future__ import annotations
+
+import ctypes
+import resource
+from typing import Any
+
+from twisted.internet.selectreactor import SelectReactor
+
+from dynamo.log import make_logger
+
+OPEN_FILES = 65_536
+"""Open files that a process asks for if the system sets no limit."""
+
+SELECT_FILES = 1024
+"""Open files that `select` can watch. It is Twisted's default on macOS."""
+
+log = make_logger()
+
+
+def raise_open_files() -> int:
+    """Let this process open as many files as the system allows. Return that number."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else hard
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return wanted
+        except (ValueError, OSError):
+            pass  # Some systems have a lower limit than they say, so the soft limit stays.
+    return OPEN_FILES if soft == resource.RLIM_INFINITY else soft
+
+
+def limit_open_files(reactor: Any) -> int:
+    """Let this process open as many files as its reactor can watch. Return that number."""
+    if not isinstance(reactor, SelectReactor):
+        return raise_open_files()
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    most = SELECT_FILES if hard == resource.RLIM_INFINITY else min(hard, SELECT_FILES)
+    if soft != most:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    log.warn(
+        "Twisted's reactor `select` can watch only {most} files, so this node takes {half} client "
+        "connections at once. For more, start it with `twistd --reactor=kqueue` on macOS.",
+        most=most,
+        half=most // 2,
+    )
+    return most
+
+
+def return_free_memory() -> None:
+    """Give the memory that this process has freed back to the system. glibc would keep it."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(0)
