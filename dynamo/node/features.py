@@ -6,7 +6,7 @@ the finished kernel: services, handlers of peer messages, background tasks and r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -32,6 +32,7 @@ from dynamo.features.feed.waiting import Waiters
 from dynamo.features.mirrors.mirrors_api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
+from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.webhooks.sending import Webhooks
@@ -42,7 +43,6 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.metrics import Gauge
 from dynamo.log import LogFile
 from dynamo.ops.cluster.host_status import host_statuses
 
@@ -60,6 +60,10 @@ class Features:
         config, env, coordinator = preparation.config, kernel.env, kernel.coordinator
         self.changes = _build_feed(kernel)
         self.deliveries = _build_deliveries(kernel, config, self.changes)
+        env.metrics.add_gauges(partial(delivery_readings, self.deliveries))
+        self.problem_sources = (self.deliveries,)
+        self.processes = OwnProcesses(kernel.cluster.view, kernel.cluster.identity, env.reactor)
+        kernel.replica.local.handlers.update(self.processes.handlers())
         self.asks_for_keys = config.access == "keys" or (
             # Clients of an older cluster have no keys, and an upgrade must not lock them out.
             config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
@@ -125,10 +129,6 @@ class Features:
             deliveries=self.deliveries,
         )
         return S3Api(store, self.gate, names, new_id).app
-
-    def readings(self) -> Iterable[Gauge]:
-        """Return the features' metrics."""
-        return delivery_readings(self.deliveries)
 
 
 def _build_feed(kernel: Kernel) -> FeedReader:

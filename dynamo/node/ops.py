@@ -7,6 +7,7 @@ from functools import partial
 
 from dynamo import __version__
 from dynamo.config import Config
+from dynamo.features.multicore.host_problems import HostProblems
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
@@ -26,7 +27,7 @@ from dynamo.ops.events.journal import Journal
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.rules.snapshot import CertificateUse
-from dynamo.ops.problems.self_check import SelfCheck, build_processes
+from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.room.watch import RoomWatch
 
 
@@ -40,7 +41,7 @@ class Ops:
         features: Features,
         certificates: dict[CertificateUse, FileCertificate | IssuedCertificate],
     ) -> None:
-        self._kernel, self._config, self._features = kernel, config, features
+        self._kernel, self._config = kernel, config
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
         self.self_check = SelfCheck(
             config,
@@ -56,17 +57,22 @@ class Ops:
             RoomWatch(
                 storage.room_store, kernel.coordinator.totals, storage.buckets, storage.node_state
             ),
-            build_processes(kernel.parts, cluster.identity),
-            features.deliveries,
+            features.processes,
+            features.problem_sources,
         )
-        self.streams = _build_streams(env.journal, self.self_check)
+        self._problems = HostProblems(features.processes, self.self_check)
+        view, journal, name = cluster.view, env.journal, config.cluster.name
+        watch = ClusterWatch(journal.events, view, self._problems, journal.hear, env.reactor)
+        hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
+        boot = cluster.identity.boot
+        self.streams = EventStreams(journal.events, watch.look, env.reactor, boot, hello)
         env.metrics.add_gauges(self._readings)
 
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the web applications for operators."""
         kernel, config, check = self._kernel, self._config, self.self_check
         env, view, changes = kernel.env, kernel.cluster.view, kernel.cluster.ring_changes
-        journal, problems = env.journal, check.of_host
+        journal = env.journal
         yield OperatorApi(
             cluster_name=config.cluster.name,
             view=view,
@@ -84,7 +90,7 @@ class Ops:
         ).app
         n = config.replication.n
         yield RingApi(view, changes, check.underway, env.in_thread, n, view.copy_counts).app
-        yield ProblemsApi(problems.latest, check.partitions, problems.refresh).app
+        yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, check.processes).app
         hear_all = partial(_hear_all, view, journal)
         yield EventsApi(journal.events, self.streams, hear_all, check.processes).app
@@ -104,20 +110,9 @@ class Ops:
         )
         yield from self.self_check.readings()
         yield from kernel.limits.readings()
-        yield from self._features.readings()
 
 
 async def _hear_all(view: Membership, journal: Journal) -> None:
     """Ask all members what happened on them."""
     await view.refresh()
     journal.hear(view.peers.infos())
-
-
-def _build_streams(journal: Journal, self_check: SelfCheck) -> EventStreams:
-    """Return the streams of events to clients."""
-    identity, view, clock = self_check.identity, self_check.view, self_check.clock
-    events, hear, problems = journal.events, journal.hear, self_check.of_host.latest
-    watch = ClusterWatch(events, view, problems, self_check.partitions, hear, clock)
-    cluster = identity.config.cluster.name
-    greeting = {"node": host_of(view.name), "version": __version__, "cluster": cluster}
-    return EventStreams(events, watch.look, clock, identity.boot, greeting)

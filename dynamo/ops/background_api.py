@@ -10,13 +10,13 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import NotReady
-from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.http.errors import Answer, NoSuchTask, json_answer
 from dynamo.http.openapi.operation import about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
 from dynamo.kernel.model.names import decode_path
+from dynamo.ops.processes import Processes
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import refuse_unheeded
 from dynamo.text.phrases import spoken_names
@@ -57,13 +57,13 @@ class BackgroundApi:
     """The routes below `/v1/background`."""
 
     runner: Runner
-    processes: OwnProcesses
+    processes: Processes
 
     def __attrs_post_init__(self) -> None:
         runner = self.runner
-        self.processes.answer("background", self._tell_work)
+        self.processes.topics["background"] = self._tell_work
         for order in (runner.pause, runner.hurry, runner.resume):
-            self.processes.answer(order.__name__, partial(self._obey, order))
+            self.processes.topics[order.__name__] = partial(self._obey, order)
 
     app = ApiRoutes()
 
@@ -123,12 +123,12 @@ class BackgroundApi:
         return msgspec.json.encode(self.runner.status(name))
 
 
-async def adopt_pauses(runner: Runner, processes: OwnProcesses) -> None:
+async def adopt_pauses(runner: Runner, processes: Processes) -> None:
     """Pause what all other processes have paused. Call this once after a start.
 
     A pause lasts until the whole node restarts, also if one of its processes does.
     """
-    works = _read_works(await processes.ask(processes.others(), "background"))
+    works = _read_works(await processes.ask_others("background"))
     paused = [{task.name for task in w.tasks if task.state == "paused"} for w in works.values()]
     for name in runner.names:
         if paused and all(name in names for names in paused):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 from dynamo.ops.events.cluster_watch import ROUND_S, ClusterWatch
@@ -21,8 +22,7 @@ class Watcher:
         self.watch = ClusterWatch(
             self.log,
             node.view,
-            lambda: self.problems,
-            lambda: Partitions(8),
+            SimpleNamespace(latest=lambda: self.problems, partitions=lambda: Partitions(8)),
             lambda infos: None,
             node.cluster.clock,
         )

@@ -10,7 +10,6 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.http.errors import PROBLEM_TYPE
 from dynamo.http.site import site
 from dynamo.kernel.background.admission import AdmissionControl
@@ -21,6 +20,7 @@ from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.member_json import member_json
+from dynamo.ops.processes import Processes
 from tests.support.http import Client, Response
 
 PATH = "/v1/background"
@@ -39,7 +39,7 @@ class Desk:
         self.waiting: Deferred[bool] = Deferred()
         self.runner.add(Task("handoff", self._step, idle_s=1.0, progress=lambda: (self.done, 4)))
         self.runner.add(Task("scrub/2", self._idle, idle_s=1.0))
-        face = BackgroundApi(self.runner, OwnProcesses("n1", self.clock))
+        face = BackgroundApi(self.runner, Processes("n1"))
         self.client = Client(
             site(face.app, reactor=self.clock, wall_clock=lambda: 0.0, body_limit=100)
         )

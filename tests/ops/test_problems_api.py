@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from dynamo.http.site import site
@@ -16,7 +19,10 @@ AWAY = Problem(
 
 def client(*problems: Problem) -> Client:
     told = [(problem, 1.5) for problem in problems]
-    face = ProblemsApi(lambda: told, lambda: Partitions(60, 4))
+    known = SimpleNamespace(
+        refresh=lambda: succeed(None), latest=lambda: told, partitions=lambda: Partitions(60, 4)
+    )
+    face = ProblemsApi(known)
     return Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
 
 

@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.errors import NoSuchMember, NotReady, Refused
-from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.http.site import site
 from dynamo.kernel.interfaces import Liveness, MemberStatus, RingChangeStatus
 from dynamo.kernel.ring.layout.change_plan import Held, Rates, plan
@@ -22,6 +21,7 @@ from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi, change_json
+from dynamo.ops.processes import Processes
 from tests.support.cluster_node import ScriptedVersions
 from tests.support.http import Client, Response, logged_errors  # noqa: F401
 
@@ -461,9 +461,7 @@ def test_the_cluster_status_includes_the_change() -> None:
     view.gossip = SimpleNamespace(packets={}, bytes={}, dropped={}, health_score=0, counters={})
     view.events, view.suspected_members = (), list
     nothing: Any = None
-    face = OperatorApi(
-        "demo", view, nothing, nothing, lambda: None, OwnProcesses("a", Clock()), list
-    )
+    face = OperatorApi("demo", view, nothing, nothing, lambda: None, Processes("a"), list)
     client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100))
     assert client.ask("GET", "/v1/cluster").json()["change"] is None
     face.changing = Changer()

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.features.deliveries.rules.problems import delivery_problems
 from dynamo.kernel.hosts import member_name
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Snapshot
@@ -189,10 +190,9 @@ class MadeUpCluster:
                 for name in gone
             ),
             paused=tuple(sorted(self.paused)),
-            deliveries=tuple(self.deliveries),
-            now=now.timestamp(),
         )
-        told = [self._told(problem, now) for problem in find_problems(seen)]
+        found = find_problems(seen, delivery_problems(self.deliveries, now.timestamp()))
+        told = [self._told(problem, now) for problem in found]
         return {"problems": told, "partitions": msgspec.to_builtins(_fields(partitions))}
 
     def _told(self, problem: Problem, now: datetime) -> dict[str, Any]:

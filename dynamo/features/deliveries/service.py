@@ -25,12 +25,14 @@ from dynamo.features.deliveries.rules.deliveries import (
     is_troubled,
     sending_order,
 )
+from dynamo.features.deliveries.rules.problems import delivery_problems
 from dynamo.features.deliveries.targets import TargetKind
 from dynamo.features.deliveries.work import RunningWork
 from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.ops.problems.rules.snapshot import Problem
 
 LOOK_S = 0.5
 """Seconds between two looks at the health of the members."""
@@ -146,6 +148,10 @@ class DeliveryService:
             member = self._senders.get(order, "")
             found.append(told.get((member, *order.key)) or _describe_unheard(order, member))
         return found
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the problems of the cluster's webhooks and mirrors, for the self-check."""
+        return delivery_problems(self.troubled(), self.wall_ms() / 1000)
 
     def troubled(self) -> list[DeliveryStatus]:
         """Return the deliveries of the cluster that somebody may have to look after.

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.features.multicore.problem_rules import Found, is_unknown_to_others, merge_problems
+from dynamo.features.multicore.problem_rules import is_unknown_to_others, merge_problems
 from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.kernel.hosts import index_of
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.cluster_rules import urgency
+from dynamo.ops.problems.rules.snapshot import Found, Partitions
+from dynamo.ops.problems.self_check import SelfCheck
 
 ASK_S = 2.0
 """Seconds after which a stream of events has the other processes asked again."""
@@ -29,19 +30,18 @@ class HostProblems:
     """The problems of all processes of this host, the worst first."""
 
     processes: OwnProcesses
-    own: Callable[[], list[Found]]
-    """Returns the problems that this process finds."""
+    check: SelfCheck
 
     _heard: dict[str, list[Found]] = attrs.field(factory=dict)
     _asked_at: float = -inf
 
     def __attrs_post_init__(self) -> None:
-        self.processes.answer("problems", self._tell)
+        self.processes.topics["problems"] = self._tell
 
     async def refresh(self) -> None:
         """Ask the other processes for their problems."""
         self._asked_at = self.processes.clock.seconds()
-        answers = await self.processes.ask(self.processes.others(), "problems")
+        answers = await self.processes.ask_others("problems")
         self._heard = {n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()}
 
     def latest(self) -> list[Found]:
@@ -54,10 +54,15 @@ class HostProblems:
                 lambda failure: log.failure("The problems of a process were not read", failure)
             )
         if not self._heard:
-            return self.own()
-        found = {**self._heard, self.processes.me: self.own()}
+            return self.check.problems()
+        found = {**self._heard, self.processes.me: self.check.problems()}
         merged = merge_problems(found[name] for name in sorted(found, key=index_of))
         return sorted(merged, key=lambda each: urgency(each[0]))
 
+    def partitions(self) -> Partitions:
+        """Return how many partitions have all copies within reach, fewer, or too few."""
+        return self.check.partitions()
+
     async def _tell(self, _: str) -> bytes:
-        return msgspec.json.encode([each for each in self.own() if is_unknown_to_others(each[0])])
+        own = [each for each in self.check.problems() if is_unknown_to_others(each[0])]
+        return msgspec.json.encode(own)

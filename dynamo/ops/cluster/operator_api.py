@@ -11,8 +11,6 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import DynamoError
-from dynamo.features.multicore.metrics_pages import join_pages
-from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
 from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
@@ -45,6 +43,7 @@ from dynamo.ops.cluster.operator_json import (
 )
 from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.ops.processes import Processes
 from dynamo.rest.object_response import timestamp
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
@@ -71,7 +70,7 @@ class OperatorApi:
     why_not_ready: Callable[[], Problem | None]
     """Returns the worst problem that keeps this node from serving clients, or None."""
 
-    processes: OwnProcesses
+    processes: Processes
 
     repair: Callable[[], Iterable[dict[str, Any]]]
     """Returns the state of each partition in anti-entropy (`AntiEntropy.iter_reports`)."""
@@ -98,8 +97,8 @@ class OperatorApi:
     def __attrs_post_init__(self) -> None:
         self._scraped = SharedPage(self.clock, lambda: self.metrics.pieces())
         self._compared = SharedPage(self.clock, self._comparisons)
-        self.processes.answer("repair", lambda _: self._compared.get())
-        self.processes.answer("metrics", lambda _: self._scraped.get())
+        self.processes.topics["repair"] = lambda _: self._compared.get()
+        self.processes.topics["metrics"] = lambda _: self._scraped.get()
 
     app = ApiRoutes()
 
@@ -134,12 +133,7 @@ class OperatorApi:
         """Get the metrics of this node."""
         if self.room is not None:
             await self.room.count_for_metrics()
-        me = self.view.name
-        if not any(
-            index_of(n) and host_of(n) == host_of(me) for n in (me, *self.view.layout.names())
-        ):
-            return Answer(200, TEXT, await self._scraped.get())
-        return Answer(200, TEXT, join_pages(await self.processes.ask_all("metrics"), me))
+        return Answer(200, TEXT, await self.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
     @describe("Cluster", answers={200: RoomJson})

@@ -22,8 +22,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import group_by_host
 from dynamo.ops.cluster.member_json import MemberJson, host_json, traffic_json
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.problems.api import Problems, problems_json
-from dynamo.ops.problems.rules.snapshot import Partitions
+from dynamo.ops.problems.api import KnownProblems, problems_json
 
 ROUND_S = 2.0
 """Shortest time in which all members are asked once, in seconds."""
@@ -37,8 +36,7 @@ class ClusterWatch:
 
     log: EventLog
     view: Membership
-    problems: Callable[[], Problems]
-    partitions: Callable[[], Partitions]
+    problems: KnownProblems
     hear: Callable[[Iterable[NodeInfo]], None]
     """Adds the events that members report about themselves to the log."""
 
@@ -65,8 +63,7 @@ class ClusterWatch:
         self._look_at_ring()
         if self._look_at_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
-        found = problems_json(self.problems(), self.partitions())
-        self.log.set_state("problems", "", encode(found))
+        self.log.set_state("problems", "", encode(problems_json(self.problems)))
         self._ask_next()
 
     def _look_at_ring(self) -> None:

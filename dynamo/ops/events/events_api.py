@@ -8,13 +8,13 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.events.event_log import KEPT, EventLog
 from dynamo.ops.events.event_streams import HEADERS, EventStreams
+from dynamo.ops.processes import Processes
 from dynamo.rest.parameters import Moment, read_count, read_query
 
 PARAMETERS: Named = {
@@ -53,10 +53,10 @@ class EventsApi:
     refresh: Callable[[], Awaitable[None]]
     """Asks the other members what happened on them."""
 
-    processes: OwnProcesses
+    processes: Processes
 
     def __attrs_post_init__(self) -> None:
-        self.processes.answer("past", self._past)
+        self.processes.topics["past"] = self._past
 
     app = ApiRoutes()
 

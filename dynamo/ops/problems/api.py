@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from typing import Protocol
 
 import attrs
 import msgspec
@@ -11,12 +11,9 @@ from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
-from dynamo.ops.problems.rules.snapshot import Partitions, Problem, Remedy, Severity
+from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem, Remedy, Severity
 from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import Moment
-
-Problems = list[tuple[Problem, float]]
-"""The problems, the worst first. Each has the time it began, in seconds since the epoch."""
 
 
 class _Problem(msgspec.Struct):
@@ -42,14 +39,24 @@ class ProblemsJson(msgspec.Struct):
     partitions: Partitions
 
 
+class KnownProblems(Protocol):
+    """The problems of this host. `dynamo.features.multicore.host_problems` has them."""
+
+    async def refresh(self) -> None:
+        """Ask the other processes of this host for their problems."""
+
+    def latest(self) -> list[Found]:
+        """Return the problems without waiting, the worst first."""
+
+    def partitions(self) -> Partitions:
+        """Return how many partitions have all copies within reach, fewer, or too few."""
+
+
 @attrs.define(eq=False)
 class ProblemsApi:
     """The route `/v1/problems`."""
 
-    problems: Callable[[], Problems]
-    partitions: Callable[[], Partitions]
-    refresh: Callable[[], Awaitable[None]] | None = None
-    """Asks the other processes of this host for their problems."""
+    problems: KnownProblems
 
     app = ApiRoutes()
 
@@ -57,14 +64,13 @@ class ProblemsApi:
     @describe("Cluster", answers={200: ProblemsJson})
     async def list_problems(self, request: Request) -> Answer:
         """List the problems, what each means for files, and what to do about it."""
-        if self.refresh is not None:
-            await self.refresh()
-        return json_answer(problems_json(self.problems(), self.partitions()))
+        await self.problems.refresh()
+        return json_answer(problems_json(self.problems))
 
 
-def problems_json(problems: Problems, partitions: Partitions) -> ProblemsJson:
+def problems_json(known: KnownProblems) -> ProblemsJson:
     """Return the answer of `/v1/problems`."""
-    return ProblemsJson([_problem_json(problem, since) for problem, since in problems], partitions)
+    return ProblemsJson([_problem_json(*found) for found in known.latest()], known.partitions())
 
 
 def _problem_json(problem: Problem, since: float) -> _Problem:

@@ -8,9 +8,8 @@ the next check, but run one at once.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping
-from math import inf
-from typing import Any
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -18,17 +17,13 @@ from twisted.internet.interfaces import IDelayedCall
 
 from dynamo import __version__
 from dynamo.config import Config
-from dynamo.features.deliveries.service import DeliveryService
-from dynamo.features.multicore.host_problems import HostProblems
-from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.background_tasks import BackgroundTasks
-from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, problem_began, problem_ended
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import by_host, host_of, spoken_process
-from dynamo.kernel.interfaces import Replica, RingChangeStatus
+from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peers import PeerState
@@ -49,6 +44,7 @@ from dynamo.ops.problems.rules.snapshot import (
     Problem,
     Snapshot,
 )
+from dynamo.ops.processes import Processes
 from dynamo.ops.room.rules import DAY_S, seconds_until_full
 from dynamo.ops.room.store import usable_bytes
 from dynamo.ops.room.watch import RoomWatch
@@ -74,6 +70,13 @@ UDP_BLOCKED_S = 10.0
 log = make_logger()
 
 
+class ProblemSource(Protocol):
+    """The seam for the problems of a feature. `DeliveryService` has some."""
+
+    def problems(self) -> Iterable[Problem]:
+        """Return the present problems, without waiting."""
+
+
 @attrs.define(eq=False)
 class SelfCheck:
     """The self-check of one node. `clock` is the reactor."""
@@ -95,11 +98,8 @@ class SelfCheck:
     """The certificates that this node shows and that end one day."""
 
     room: RoomWatch
-    processes: OwnProcesses
-    deliveries: DeliveryService
-
-    of_host: HostProblems = attrs.field(init=False)
-    """The problems of all processes of this host."""
+    processes: Processes
+    features: Sequence[ProblemSource] = ()
 
     on_look: Callable[[Problem | None], None] = attrs.field(default=lambda why: None, kw_only=True)
     """Called after each regular check with what `why_not_ready` would return."""
@@ -129,9 +129,6 @@ class SelfCheck:
     _was_whole: bool = False
     """True once all processes of this host that the ring has were up together."""
 
-    def __attrs_post_init__(self) -> None:
-        self.of_host = HostProblems(self.processes, self.problems)
-
     def start(self) -> None:
         """Begin to check regularly."""
         self._timer = self.clock.callLater(LOOK_S, self._look)
@@ -145,7 +142,9 @@ class SelfCheck:
     def problems(self) -> list[tuple[Problem, float]]:
         """Return the present problems, the worst first. Each comes with the time when it was first
         seen, in seconds since the epoch."""
-        found = find_problems(self.snapshot())
+        found = find_problems(
+            self.snapshot(), (p for each in self.features for p in each.problems())
+        )
         keys = [(problem.code, problem.about) for problem in found]
         now = (self.identity.wall_clock(), self.clock.seconds())
         self._since = {key: self._since.get(key, now) for key in keys}
@@ -219,8 +218,6 @@ class SelfCheck:
         return attrs.evolve(
             look_at_members(self.view, self.defaults),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
-            deliveries=tuple(self.deliveries.troubled()),
-            now=self.deliveries.wall_ms() / 1000,
             unused_processes=self.view.why_fewer_processes(),
             api=str(self.identity.config.advertise.api),
             has_tls="clients" in self.certificates,
@@ -417,23 +414,6 @@ class SelfCheck:
             return ""
         now = self.clock.seconds()
         return why if now - self._waits.setdefault(what, now) >= seconds else ""
-
-
-def build_processes(parts: NodeParts, identity: NodeIdentity) -> OwnProcesses:
-    """Return the way to ask the processes of this host. Let the others ask this one."""
-    view, host = parts.view, host_of(parts.view.name)
-
-    def others() -> list[Replica]:
-        known = view.peers.by_name.items()
-        return [k.replica for name, k in known if host_of(name) == host and k.standing.is_asked]
-
-    def started(name: str) -> float:
-        info = identity.info(name) if name == view.name else view.peers.by_name[name].info
-        return inf if info is None else info.started
-
-    processes = OwnProcesses(view.name, parts.reactor, others, started)
-    parts.local.handlers.update(processes.handlers())
-    return processes
 
 
 def underway(reports: Mapping[str, TransferReport]) -> RingChangeStatus:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from dynamo.features.deliveries.rules.problems import delivery_problems
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import Snapshot
 from tests.support.made_up_cluster import made_up_deliveries
@@ -14,7 +15,7 @@ CURRENT, REFUSING, FAILING, UNSERVED, UNKNOWN = made_up_deliveries(NOW)
 
 
 def found(*deliveries):
-    return find_problems(Snapshot(name="n1", deliveries=deliveries, now=NOW))
+    return find_problems(Snapshot(name="n1"), delivery_problems(deliveries, NOW))
 
 
 def test_a_receiver_that_does_not_answer_is_one_problem_for_all_its_buckets() -> None:

@@ -24,8 +24,11 @@ def test_an_order_is_repeated_to_a_process_that_did_not_confirm_it(failures, sil
             return fail(PeerUnreachable("n1/2", "is away"))
         return succeed(HostAnswer(b"done"))
 
-    processes = OwnProcesses("n1", clock, lambda: [SimpleNamespace(name="n1/2", call=call)])
-    processes.answer("pause", lambda task: succeed(b"done"))
+    replica = SimpleNamespace(name="n1/2", call=call)
+    peers = {"n1/2": SimpleNamespace(replica=replica, standing=SimpleNamespace(is_asked=True))}
+    view = SimpleNamespace(name="n1", peers=SimpleNamespace(by_name=peers))
+    processes = OwnProcesses(view, None, clock)
+    processes.topics["pause"] = lambda task: succeed(b"done")
     ordered = Deferred.fromCoroutine(processes.order_all("pause", "scrub"))
     clock.pump([ORDER_PAUSE_S] * ORDER_TRIES)
     assert now(ordered) == (dict.fromkeys({"n1", "n1/2"} - silent, b"done"), silent)

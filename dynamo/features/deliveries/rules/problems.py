@@ -13,7 +13,7 @@ from dynamo.features.deliveries.rules.deliveries import (
     explain_holding,
     spoken_examples,
 )
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity, Snapshot
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
 from dynamo.text.phrases import spoken_count, spoken_names, spoken_time
 
 FAILS_S = 5.0
@@ -46,17 +46,17 @@ Words = tuple[str, str, str]
 """What is the matter with a target, what that means, and what to do."""
 
 
-def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
-    """Yield the problems of all targets."""
+def delivery_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
+    """Yield the problems of all targets. `now` is in seconds since the epoch."""
 
     def age_s(time_ms: int) -> float:
-        return seen.now - time_ms / 1000
+        return now - time_ms / 1000
 
     def fails(delivery: DeliveryStatus) -> bool:
         since_ms = delivery.failing_since_ms
         return _is(delivery, "failing") and since_ms > 0 and age_s(since_ms) >= FAILS_S
 
-    yield from (_holds(delivery) for delivery in seen.deliveries if delivery.held)
+    yield from (_holds(delivery) for delivery in deliveries if delivery.held)
 
     rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Callable[[Statuses], Words]]] = {
         "fails": (lambda d: fails(d) and not d.is_unreadable, _fails),
@@ -69,7 +69,7 @@ def delivery_problems(seen: Snapshot) -> Iterator[Problem]:
     }
     for code, (applies, describe) in rules.items():
         by_target: dict[tuple[str, str], list[DeliveryStatus]] = {}
-        for delivery in filter(applies, seen.deliveries):
+        for delivery in filter(applies, deliveries):
             named = NOUNS[delivery.kind], delivery.title or delivery.target
             by_target.setdefault(named, []).append(delivery)
         for (noun, target), found in sorted(by_target.items()):

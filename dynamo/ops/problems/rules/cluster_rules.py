@@ -6,14 +6,13 @@ problem is `bad` only if a file cannot be read or written, or may be lost.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from shlex import quote
 
-from dynamo.features.deliveries.rules.problems import delivery_problems
-from dynamo.features.multicore.problem_rules import look_at_log, process_problems, with_hosts
 from dynamo.kernel.hosts import by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.disk_rules import disk_problems
+from dynamo.ops.problems.rules.host_rules import look_at_log, process_problems, with_hosts
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
 from dynamo.text.phrases import spoken_count, spoken_names
@@ -43,15 +42,15 @@ _CHECK_SEEDS = Remedy(
 )
 
 
-def find_problems(seen: Snapshot) -> list[Problem]:
-    """Return all problems, the worst first."""
+def find_problems(seen: Snapshot, of_features: Iterable[Problem] = ()) -> list[Problem]:
+    """Return the problems in a snapshot together with those of features, the worst first."""
     of_processes, seen = list(process_problems(seen)), with_hosts(seen)
     # A closed port comes before what follows from it.
     found = [*disk_problems(seen), *tcp_problems(seen), *serving_problems(seen)]
     for other in seen.neighbours:
         found += _neighbour_problems(seen, other)
     found += [*of_processes, *member_problems(seen), *_clock_problems(seen)]
-    found += [*_waiting_problems(seen), *_exposure_problems(seen), *delivery_problems(seen)]
+    found += [*_waiting_problems(seen), *_exposure_problems(seen), *of_features]
     return sorted(found, key=urgency)
 
 

@@ -11,7 +11,6 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.kernel.storage.disk.set_aside_data import SetAside
 
 Severity = Literal["note", "warn", "bad"]
@@ -58,6 +57,10 @@ class Problem(msgspec.Struct, frozen=True):
 
     stops: bool = False
     """True if the node is not ready for clients because of this."""
+
+
+Found = tuple[Problem, float]
+"""A problem, and the time when it began, in seconds since the epoch."""
 
 
 @attrs.frozen
@@ -261,12 +264,6 @@ class Snapshot:
 
     certificates_end_s: Mapping[CertificateUse, float] = attrs.field(factory=dict)
     """Seconds for which each certificate of the node is still valid."""
-
-    deliveries: tuple[DeliveryStatus, ...] = ()
-    """The webhooks and mirrors of the whole cluster that may have a problem."""
-
-    now: float = 0.0
-    """Seconds since the epoch."""
 
     log_fault: str = ""
     """The reason why the log cannot be written, or "" if it can."""
