@@ -295,8 +295,10 @@ class LinkedCluster(ClusterParts):
         super().__init__(*arguments)
 
     def _build_view(self) -> Any:
-        cluster = self._node.cluster
-        return super()._build_view() if cluster.gossips else ScriptedView(cluster, self._node.name)
+        node, cluster = self._node, self._node.cluster
+        # A scripted view reads that of its node, also while the node is built.
+        node.view = super()._build_view() if cluster.gossips else ScriptedView(cluster, node.name)
+        return node.view
 
     def remote(self, name: str, address: str) -> Any:
         return FarPeer(self._node, name, address)
