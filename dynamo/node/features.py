@@ -44,12 +44,13 @@ from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.log import LogFile
+from dynamo.node.messages import PEER_MESSAGES
 from dynamo.ops.cluster.host_status import host_statuses
 
 
 def build_seams(config: Config, env: Environment) -> Seams:
     """Return the features' arguments for the kernel. Raise `ConfigError`."""
-    return Seams(audit=build_audit(config, env.wall_clock))
+    return Seams(audit=build_audit(config, env.wall_clock), messages=PEER_MESSAGES)
 
 
 class Features:

@@ -22,6 +22,7 @@ from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Nack
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.request_signing import Signer
 from tests.fuzz.changes import change, cut
 from tests.support.cluster import TestCluster
@@ -113,7 +114,7 @@ class Members:
     """Batches of peer operations, sent to a node that keeps its data in memory."""
 
     def __init__(self) -> None:
-        self.inputs = [peer_messages.encode([op]) for op in OPS] + [peer_messages.encode(OPS)]
+        self.inputs = [encode_batch([op]) for op in OPS] + [encode_batch(OPS)]
         self._cluster = TestCluster(1)
         nothing: Any = None
         local = self._cluster.nodes["n1"].local

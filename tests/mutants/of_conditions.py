@@ -164,7 +164,11 @@ MUTANTS = (
         "accept-passes-the-fence",
         "A proposal from before the purge of a tombstone is still accepted.",
         "accept_arrives_after_the_purge",
-        Edit("dynamo.kernel.peers.api:PeerApi._why_not", "(CARRIERS)", "({*CARRIERS} - {Accept})"),
+        Edit(
+            "dynamo.kernel.peers.api:PeerApi._why_not",
+            "kind.is_fenced",
+            "kind.is_fenced and kind.__name__ != 'Accept'",
+        ),
     ),
     # Owners that lack data.
     _without(

@@ -16,6 +16,7 @@ from dynamo.kernel.storage.records.record_rows import decode
 from dynamo.kernel.wire import peer_messages
 from dynamo.sim.world.world import World
 from tests.support.cluster import Body
+from tests.support.messages import decode_ops
 from tests.support.random_seeds import make_seeds
 from tests.support.simulated import delete, finish, make_bucket, put, read, start_world
 
@@ -101,7 +102,7 @@ def eavesdrop(world: World, name: str, sent: list[tuple[str, bytes]]) -> None:
 
         def ask(method, path, body=b"", timeout=None, to=known.member.name, onwards=link.ask):
             if path == "/peer/ops" and any(
-                isinstance(o, peer_messages.Merge) for o in peer_messages.decode_ops(body)
+                isinstance(o, peer_messages.Merge) for o in decode_ops(body)
             ):
                 sent.append((to, body))
             return onwards(method, path, body, timeout)

@@ -12,8 +12,8 @@ import msgspec
 from msgspec import inspect
 
 from dynamo.kernel.storage.disk.engine import TABLES
+from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
 PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
 WITHIN_A_HOST = "dynamo.features.multicore.passing.link"
@@ -21,7 +21,7 @@ WITHIN_A_HOST = "dynamo.features.multicore.passing.link"
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT", "UNSIGNED_FORMAT"),
     "gossip_codec": ("dynamo.kernel.gossip.codec", "VERSION"),
-    "peer_messages": ("dynamo.kernel.wire.peer_messages", "FORMAT", "ENVELOPE"),
+    "peer_messages": ("dynamo.kernel.wire.batches", "FORMAT", "ENVELOPE"),
     "row_codec": ("dynamo.kernel.wire.row_codec", "FORMAT"),
 }
 """Modules with their constants for first bytes. Those that end with `_FORMAT` are found too."""
@@ -36,7 +36,7 @@ def encoded_structs() -> list[type[msgspec.Struct]]:
                 is_struct = isinstance(value, type) and issubclass(value, msgspec.Struct)
                 if is_struct and value.__module__ == module.name != WITHIN_A_HOST:
                     found |= {value} if value.__struct_config__.array_like else set()
-    return sorted(found - {PeerRequest, PeerReply}, key=lambda struct: struct.__name__)
+    return sorted(found - {PeerMessage, PeerRequest, PeerReply}, key=lambda struct: struct.__name__)
 
 
 def describe_formats() -> set[str]:

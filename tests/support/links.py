@@ -16,9 +16,11 @@ from twisted.python.failure import Failure
 from dynamo.errors import DynamoError, MissingChunks, NotReady, PeerBroke, PeerUnreachable
 from dynamo.errors import StorageFull as Full
 from dynamo.kernel.gossip.codec import BadDatagram
-from dynamo.kernel.wire import error_codec, node_info, peer_messages
+from dynamo.kernel.wire import error_codec, node_info
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import ErrorReply, PeerReply, PeerRequest
+from tests.support.messages import decode_ops, decode_replies
 
 if TYPE_CHECKING:
     from tests.support.cluster_node import TestNode
@@ -77,23 +79,23 @@ class FarPeer:
     def give_up(self) -> None: ...
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
-        data = peer_messages.encode([op])
+        data = encode_batch([op])
 
         def do(there: TestNode) -> Deferred[bytes]:
-            done = there.local.call(peer_messages.decode_ops(data)[0])
+            done = there.local.call(decode_ops(data)[0])
             return done.addCallbacks(reply, faulty)
 
         def reply(result: PeerReply) -> bytes:
-            return peer_messages.encode([result])
+            return encode_batch([result])
 
         def faulty(failure: Failure) -> bytes:
             error = failure.value
             if not isinstance(error, DynamoError):
                 error = NotReady(f"{type(error).__name__}: {error}")
-            return peer_messages.encode([error_codec.encode_error(error)])
+            return encode_batch([error_codec.encode_error(error)])
 
         def decoded(answer: bytes) -> PeerReply:
-            result = peer_messages.decode_replies(answer)[0]
+            result = decode_replies(answer)[0]
             if isinstance(result, ErrorReply):
                 raise error_codec.decode_error(self.name, result)
             return result

@@ -39,7 +39,7 @@ from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
 BALLOTS = b"ballots"

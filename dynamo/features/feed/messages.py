@@ -1,6 +1,6 @@
 """The messages by which a node reads the feed of a bucket from the members.
 
-`dynamo.features.feed.responder` answers them. They belong to `HOSTS_AND_FEEDS` of the protocol.
+`dynamo.features.feed.responder` answers them.
 """
 
 from __future__ import annotations
@@ -8,11 +8,17 @@ from __future__ import annotations
 from dynamo.features.feed.rules.copies import FileCopy
 from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.rules.position import Scope
-from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+
+FEEDS = Lane(2)
 
 
-class FeedRead(PeerRequest, frozen=True, array_like=True, tag=70):
+class FeedRead(PeerRequest, frozen=True, tag=70):
     """Ask a member for the next entries of its log of a bucket. It begins one if it has none."""
+
+    lane = FEEDS
+    since = HOSTS_AND_FEEDS
 
     bucket_id: bytes
     scope: Scope
@@ -27,8 +33,12 @@ class FeedRead(PeerRequest, frozen=True, array_like=True, tag=70):
     """A member that gets `FeedWake` at the next entry, if there is none now."""
 
 
-class FeedLook(PeerRequest, frozen=True, array_like=True, tag=71):
+class FeedLook(PeerRequest, frozen=True, tag=71):
     """Ask a member for its copies of some files."""
+
+    lane = FEEDS
+    since = HOSTS_AND_FEEDS
+    needs_same_ring = True
 
     bucket_id: bytes
     scope: Scope
@@ -40,20 +50,26 @@ class FeedLook(PeerRequest, frozen=True, array_like=True, tag=71):
     """The highest order of this page, so that later pages get higher ones from any node."""
 
 
-class FeedWake(PeerRequest, frozen=True, array_like=True, tag=72):
+class FeedWake(PeerRequest, frozen=True, tag=72):
     """Tell a member that waits for it that the sender's log of a bucket has a new entry."""
+
+    lane = FEEDS
+    since = HOSTS_AND_FEEDS
 
     bucket_id: bytes
 
 
-class FeedReadReply(PeerReply, frozen=True, array_like=True, tag=70):
+class FeedReadReply(PeerReply, frozen=True, tag=70):
     news: MemberNews
 
 
-class FeedLookReply(PeerReply, frozen=True, array_like=True, tag=71):
+class FeedLookReply(PeerReply, frozen=True, tag=71):
     copies: tuple[FileCopy, ...]
     """One for each file. The last ones are missing if the reply would be too large."""
 
 
-class FeedWakeReply(PeerReply, frozen=True, array_like=True, tag=72):
+class FeedWakeReply(PeerReply, frozen=True, tag=72):
     pass
+
+
+MESSAGES = (FeedRead, FeedLook, FeedWake, FeedReadReply, FeedLookReply, FeedWakeReply)

@@ -10,8 +10,11 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.kernel.model.record import Version, make_draft
-from dynamo.kernel.wire.control_messages import PeerReply, PeerRequest
+from dynamo.kernel.model.record import Record, Version, make_draft
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+
+FORWARDED = Lane(4)
 
 
 class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
@@ -36,8 +39,12 @@ class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
         return make_draft(**msgspec.structs.asdict(self))
 
 
-class Coordinate(PeerRequest, frozen=True, array_like=True, tag=3):
+class Coordinate(PeerRequest, frozen=True, tag=3):
     """Ask a replica to give a write its dot, to store it, and to send it to the other replicas."""
+
+    lane = FORWARDED
+    needs_same_ring = is_fenced = is_retired = True
+    is_idempotent = False  # To repeat it would make a second version.
 
     bucket_id: bytes
     key: bytes
@@ -53,10 +60,17 @@ class Coordinate(PeerRequest, frozen=True, array_like=True, tag=3):
     stamp: int = 0
     """Hybrid clock of the entry node when it took the request."""
 
+    def payload_bytes(self) -> int:
+        if self.draft is None:
+            return 0
+        return len(self.key) + size_of(Record({}, (self.draft.draft(),)))
 
-class CoordinateReply(PeerReply, frozen=True, array_like=True, tag=3):
+
+class CoordinateReply(PeerReply, frozen=True, tag=3):
     """The reply to `Coordinate`, with the fields of
     `dynamo.kernel.coordinator.requests.WriteResult`."""
+
+    is_retired = True
 
     coordinator: str
     clocks: dict[str, dict[str, int]]
@@ -65,8 +79,11 @@ class CoordinateReply(PeerReply, frozen=True, array_like=True, tag=3):
     version: Version | None
 
 
-class BucketMake(PeerRequest, frozen=True, array_like=True, tag=8):
+class BucketMake(PeerRequest, frozen=True, tag=8):
     """Ask the peer to create, change or delete a bucket. The reply is a `BucketClaimReply`."""
+
+    lane = FORWARDED
+    is_retired = True
 
     name: str
     change: Literal["create", "put", "delete"]
@@ -75,3 +92,6 @@ class BucketMake(PeerRequest, frozen=True, array_like=True, tag=8):
     w: int | Literal["quorum"] | None = None
     conflicts: Literal["siblings", "latest"] = "siblings"
     quorum: Literal["sloppy", "strict"] | None = None
+
+
+MESSAGES = (Coordinate, CoordinateReply, BucketMake)

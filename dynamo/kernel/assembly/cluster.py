@@ -60,6 +60,7 @@ class ClusterParts:
         on_new_authorities: Callable[[], None],
     ) -> None:
         self._settings, self._env, self._storage = settings, env, storage
+        self._messages = seams.messages
         self.refilling = RecoveryProgress(settings.node.name)
         """The part of a lost disk that the node has recovered from the other owners."""
         self.filled: set[BatchQueue] = set()
@@ -188,6 +189,7 @@ class ClusterParts:
             heard=self.heard,
             filled=self.filled,
             is_slow=lambda: storage.disk.preloader.is_needed,
+            messages=self._messages,
             protocol=self.protocol,
         )
 

@@ -47,6 +47,7 @@ class PeerPort:
             replica.tombstone_responder.fences,
             lambda: (layouts.layout.version, layouts.min_layout),
             cluster.protocol,
+            seams.messages,
         )
         observers = env.metrics.request_answered, replica.admission.request_waited
         self.site = limits.serve_peers(api.app, *observers, only_members)

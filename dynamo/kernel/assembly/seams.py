@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.http.site import Audit
+from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
 
 @attrs.frozen(kw_only=True)
@@ -13,3 +14,6 @@ class Seams:
 
     audit: Audit | None = None
     """Called with each answered request of a client."""
+
+    messages: MessageTable = KERNEL_MESSAGES
+    """The messages between nodes."""

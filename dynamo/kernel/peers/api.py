@@ -1,6 +1,6 @@
 """The API for other nodes of the cluster, on the cluster port.
 
-    POST /peer/ops              run a batch of requests (`dynamo.kernel.wire.peer_messages`)
+    POST /peer/ops              run a batch of requests (`dynamo.kernel.wire.batches`)
     GET|PUT /peer/chunks/HEX    read or store one chunk of a large file, named by its digest.
                                 `?upload=HEX` names the upload for which a PUT stores it
     GET /peer/hello?for=NAME    this node's `NodeInfo`, with what it has seen of the member NAME
@@ -26,51 +26,26 @@ from dynamo.errors import (
     StorageFault,
     StorageFull,
 )
-from dynamo.features.conditions.messages import Accept, Prepare
-from dynamo.features.feed.messages import FeedLook
-from dynamo.features.first_release.messages import Coordinate
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody, read_all
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.gossip.codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.kernel.interfaces import SpokenVersions
+from dynamo.kernel.peers.fences import RequestFences
 from dynamo.kernel.peers.local import LocalReplica, fit_replies
-from dynamo.kernel.quorum.barriers import RequestFences
+from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 from dynamo.kernel.ring.layout.layout import are_compatible
-from dynamo.kernel.wire import node_info, peer_messages
+from dynamo.kernel.wire import node_info
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.error_codec import encode_error
+from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 
 BATCH_BYTES_MAX = 16 * 1024 * 1024
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
-CARRIERS = (Accept, Coordinate, peer_messages.Merge)
-"""Requests that carry records. One that arrives very late could bring back a deleted file, so these
-are checked against the request fences."""
-BY_RING = (
-    *CARRIERS,
-    peer_messages.Read,
-    peer_messages.Reserve,
-    peer_messages.Scan,
-    peer_messages.StampRead,
-    Prepare,
-    FeedLook,
-)
-"""Requests whose result depends on who owns a key. Both nodes must use compatible layouts."""
-FOREGROUND: frozenset[type] = frozenset(
-    (
-        peer_messages.Read,
-        peer_messages.Merge,
-        peer_messages.Reserve,
-        peer_messages.StampRead,
-        Prepare,
-        Accept,
-    )
-)
-"""Requests that a client of another node waits for. A merge can also be a hinted handoff, which no
-client waits for. It counts as well, because it uses the same disk."""
 BYTES = [(b"Content-Type", b"application/octet-stream")]
 
 
@@ -99,7 +74,9 @@ class PeerApi:
         fences: RequestFences | None = None,
         layout: Callable[[], tuple[int, int]] = lambda: (0, 0),
         protocol: SpokenVersions | None = None,
+        messages: MessageTable = KERNEL_MESSAGES,
     ) -> None:
+        self._requests = messages.requests
         self._layout, self._protocol = layout, protocol
         self._fences = fences or RequestFences()
         self._local = local
@@ -116,19 +93,19 @@ class PeerApi:
         if body is None:
             return self._stranger()
         try:
-            origin, ops = peer_messages.open_ops(body)
+            origin, ops = self._requests.open(body)
         except PeerBroke as error:
             return json_answer({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
             self._heard(origin)
-        kinds: set[type[peer_messages.PeerRequest]] = set(map(type, ops))
-        request.foreground = kinds <= FOREGROUND
+        kinds = set(map(type, ops))
+        request.foreground = all(kind.is_foreground for kind in kinds)
         why = self._why_not(origin, kinds)
         if why:
             refused = encode_error(NotReady(why))
-            return Answer(200, [], peer_messages.encode([refused] * len(ops), self._origin()))
+            return Answer(200, [], encode_batch([refused] * len(ops), self._origin()))
         replies = fit_replies(await self._local.answer(ops))
-        return Answer(200, [], peer_messages.encode(replies, self._origin()))
+        return Answer(200, [], encode_batch(replies, self._origin()))
 
     @app.route("/peer/chunks/<name>", methods=["GET"])
     async def read_chunk(self, request: Request, name: str) -> Answer:
@@ -170,16 +147,14 @@ class PeerApi:
         said = self._hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
         return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(said))
 
-    def _why_not(
-        self, origin: MessageOrigin | None, kinds: set[type[peer_messages.PeerRequest]]
-    ) -> str:
+    def _why_not(self, origin: MessageOrigin | None, kinds: set[type[PeerRequest]]) -> str:
         """Return why the whole batch is refused, or "" if it is accepted."""
         if origin is not None and self._protocol and self._protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
-        if not kinds.isdisjoint(CARRIERS) and not self._fences.allows(origin):
+        if any(kind.is_fenced for kind in kinds) and not self._fences.allows(origin):
             return "The sender abandoned this request long ago."
         (mine, min_layout), theirs = self._layout(), origin.layout if origin is not None else 0
-        if not are_compatible(mine, theirs, min_layout) and not kinds.isdisjoint(BY_RING):
+        if not are_compatible(mine, theirs, min_layout) and any(k.needs_same_ring for k in kinds):
             return f"This node uses layout {mine} of the ring, and the sender uses layout {theirs}."
         return ""
 

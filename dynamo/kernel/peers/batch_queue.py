@@ -19,12 +19,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerBroke
-from dynamo.features.conditions.messages import Accept
-from dynamo.features.first_release.messages import Coordinate
-from dynamo.kernel.model.record import Record
-from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.wire.error_codec import AGAIN, decode_error
-from dynamo.kernel.wire.peer_messages import ErrorReply, Merge, PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import ErrorReply, PeerReply, PeerRequest
 
 OPS_MAX = 256
 BYTES_MAX = 4 * 1024 * 1024
@@ -245,10 +241,4 @@ class BatchQueue:
 
 def weight(op: PeerRequest) -> int:
     """Return about how many bytes a request has on the wire. Only writes carry much data."""
-    if type(op) is Merge:
-        return 100 + len(op.key) + size_of(op.record)
-    if type(op) is Accept:
-        return 100 + len(op.proposal.key) + size_of(op.proposal.record)
-    if type(op) is Coordinate and op.draft is not None:
-        return 100 + len(op.key) + size_of(Record({}, (op.draft.draft(),)))
-    return 100
+    return 100 + op.payload_bytes()

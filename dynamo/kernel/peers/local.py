@@ -14,7 +14,6 @@ from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, NotReady, StorageFault, StorageFull
-from dynamo.features.conditions.messages import Promised
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import first_page
 from dynamo.kernel.model.record import Record
@@ -28,7 +27,7 @@ from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import error_codec, peer_messages
 from dynamo.kernel.wire.error_codec import AGAIN
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest, ReadReply, ReserveReply
+from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
 Handler = Callable[[Any], Any]
 """Returns the reply to a request, or a Deferred of it if another thread has to work for it."""
@@ -344,9 +343,7 @@ def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
     fit: list[PeerReply] = []
     size = 0
     for reply in replies:
-        each = size_of(reply.record) if isinstance(reply, ReadReply | ReserveReply) else 0
-        if type(reply) is Promised and reply.proposal is not None:
-            each = size_of(reply.proposal.record)
+        each = reply.payload_bytes()
         if each and fit and size + each > REPLIES_BYTES_MAX:
             fit.append(AGAIN)
             continue

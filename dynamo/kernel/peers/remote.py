@@ -1,7 +1,7 @@
 """The stored data of another node, reached over peer HTTP.
 
-Requests wait in several queues, one for each kind of work (`QUEUES`). So a read never waits behind
-a write that has to reach the disk. Chunks are not queued. Each of them is a request of its own.
+Requests wait in a queue for each `Lane`. Chunks are not queued. Each of them is a request of its
+own.
 
 `dynamo.kernel.peers.peer_link` sends each batch and each chunk.
 """
@@ -12,80 +12,22 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from urllib.parse import quote
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ConnectionLost
 
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
-from dynamo.features.conditions import messages as proposal_messages
-from dynamo.features.deliveries.messages import DeliveriesRead
-from dynamo.features.feed import messages as feed_messages
-from dynamo.features.first_release import messages as first_release
-from dynamo.features.multicore.messages import HostQuestion
 from dynamo.kernel.interfaces import SpokenVersions
 from dynamo.kernel.peers.batch_queue import BatchQueue
-from dynamo.kernel.peers.older_peers import SINCE, call_older
+from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 from dynamo.kernel.peers.peer_link import PeerLink
-from dynamo.kernel.wire import control_messages, node_info, peer_messages
+from dynamo.kernel.wire import node_info
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.message import READS, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import ErrorReply
+from dynamo.kernel.wire.protocol import FORWARDED_WRITES, UNKNOWN
 
-QUEUES: dict[type[PeerRequest], str] = {
-    peer_messages.Read: "read",
-    peer_messages.Reserve: "read",
-    peer_messages.Inspect: "read",
-    peer_messages.BucketRead: "read",
-    peer_messages.BucketList: "read",
-    peer_messages.BucketClaim: "read",
-    peer_messages.BucketSizes: "read",
-    peer_messages.ChunksMissing: "chunks",
-    peer_messages.ChunksKeep: "chunks",
-    peer_messages.ChunksVerify: "verify",
-    peer_messages.Scan: "scan",
-    peer_messages.TreeRoots: "tree",
-    peer_messages.TreeLevel: "tree",
-    peer_messages.TreeKeys: "tree",
-    peer_messages.Pull: "pull",
-    control_messages.TombstoneCheck: "reap",
-    control_messages.TombstoneDrain: "reap",
-    control_messages.TombstoneFence: "reap",
-    control_messages.TombstonePurge: "reap",
-    control_messages.LayoutRead: "agree",
-    control_messages.LayoutPrepare: "agree",
-    control_messages.LayoutAccept: "agree",
-    control_messages.LayoutLearn: "agree",
-    peer_messages.Merge: "write",
-    peer_messages.StampRead: "read",
-    peer_messages.BucketMerge: "write",
-    peer_messages.BucketForward: "pass",
-    peer_messages.ChunksDiscard: "write",
-    first_release.Coordinate: "forward",
-    proposal_messages.Prepare: "promise",
-    proposal_messages.Accept: "write",
-    proposal_messages.TakeOver: "agree",
-    feed_messages.FeedRead: "feed",
-    feed_messages.FeedLook: "feed",
-    feed_messages.FeedWake: "feed",
-    DeliveriesRead: "pass",
-    HostQuestion: "pass",
-}
-"""The queue that each kind of request waits in."""
-IN_FLIGHT = {
-    "read": 1,
-    "chunks": 2,
-    "verify": 2,
-    "scan": 2,
-    "tree": 1,
-    "pull": 2,
-    "reap": 1,
-    "agree": 4,
-    "promise": 2,
-    "feed": 2,
-    "write": 1,
-    "pass": 4,
-    "forward": 4,
-}
-"""The number of batches of one queue that may be on their way to a peer at the same time."""
 REFUSALS = (400, 413)
 """The HTTP statuses of a peer that cannot read a batch, or finds it too large."""
 
@@ -110,26 +52,35 @@ class RemoteReplica:
         filled: set[BatchQueue] | None = None,
         is_slow: Callable[[], bool] = lambda: False,
         protocol: SpokenVersions | None = None,
+        messages: MessageTable = KERNEL_MESSAGES,
     ) -> None:
+        self._messages = messages
         self.name, self.address = link.name, link.address
         self._link = link
         self._origin = origin
         self._heard = heard
-        self._queues: dict[str, BatchQueue] = {}
+        self._queues: dict[Lane, BatchQueue] = {}
         self._filled = filled
         self._is_slow = is_slow
         self._protocol = protocol
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
-        kind = type(op)
-        if kind in SINCE and self._is_before(SINCE[kind]):
-            return call_older(self.name, op, self.call)
-        name = QUEUES[kind]
-        return (self._queues.get(name) or self._add_queue(name)).call(op)
+        if self._is_too_old_for(op.since):
+            return self._call_older(op)
+        return (self._queues.get(op.lane) or self._add_queue(op.lane)).call(op)
 
-    def _is_before(self, version: int) -> bool:
+    def _is_too_old_for(self, version: int) -> bool:
         """Return True if the peer is known to speak only versions before this one."""
-        return self._protocol is not None and 0 < self._protocol.version_of(self.name) < version
+        if version == FORWARDED_WRITES or self._protocol is None:
+            return False
+        return UNKNOWN < self._protocol.version_of(self.name) < version
+
+    def _call_older(self, op: PeerRequest) -> Deferred[PeerReply]:
+        """Do without sending `op`, because the peer would refuse the whole batch for it."""
+        substitute = self._messages.substitutes.get(type(op))
+        if substitute is None:
+            return fail(PeerRefused(self.name, "runs an older release, which cannot do this"))
+        return substitute(self, op)
 
     def give_up(self) -> None:
         error = PeerUnreachable(self.name, "went away", sent=False)
@@ -137,22 +88,22 @@ class RemoteReplica:
             queue.fail_waiting(error)
         self._link.give_up()
 
-    def _add_queue(self, name: str) -> BatchQueue:
+    def _add_queue(self, lane: Lane) -> BatchQueue:
         # Queues are made on demand: in a large cluster most members never talk to each other.
-        queue = self._queues[name] = BatchQueue(
+        queue = self._queues[lane] = BatchQueue(
             self.name,
             self._link.clock,
             self._send_batch,
-            IN_FLIGHT[name],
+            lane.in_flight_max,
             self._filled,
-            is_slow=self._is_slow if name == "read" else lambda: False,
-            gathers=name == "read",
+            is_slow=self._is_slow if lane is READS else lambda: False,
+            gathers=lane is READS,
         )
         return queue
 
     @property
     def is_batching(self) -> bool:
-        return "read" in self._queues and self._queues["read"].is_batching
+        return READS in self._queues and self._queues[READS].is_batching
 
     def read_chunk(self, digest: bytes) -> Deferred[bytes]:
         return Deferred.fromCoroutine(self._read_chunk(digest))
@@ -189,19 +140,18 @@ class RemoteReplica:
         """
         if self._protocol is not None and self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
-        body = peer_messages.encode(ops, self._origin())
-        # `Coordinate` has a queue of its own. To repeat it would make a second version.
-        ask = self._link.ask if type(ops[0]) is first_release.Coordinate else self._ask
+        body = encode_batch(ops, self._origin())
+        ask = self._ask if ops[0].is_idempotent else self._link.ask
         code, data = await ask("POST", "/peer/ops", body)
         if code in REFUSALS and len(ops) > 1:
             half = len(ops) // 2
             return [*await self._send_batch(ops[:half]), *await self._send_batch(ops[half:])]
         if code in REFUSALS:
             why = f"answered {code} to an operation of {len(body)} bytes"
-            return [peer_messages.ErrorReply(PeerRefused.code, why)]
+            return [ErrorReply(PeerRefused.code, why)]
         if code != 200:
             raise PeerBroke(self.name, f"answered {code} to a batch")
-        origin, replies = peer_messages.open_replies(data)
+        origin, replies = self._messages.replies.open(data)
         if origin is not None:
             self._heard(origin)
         return replies

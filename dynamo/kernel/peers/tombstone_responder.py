@@ -26,7 +26,8 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.quorum.barriers import RequestFences, WorkInFlight
+from dynamo.kernel.peers.fences import RequestFences
+from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import control_messages

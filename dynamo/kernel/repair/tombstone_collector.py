@@ -47,7 +47,8 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import PeerRequest, PurgeCandidate
+from dynamo.kernel.wire.control_messages import PurgeCandidate
+from dynamo.kernel.wire.message import PeerRequest
 from dynamo.log import make_logger
 
 BATCH = 128

@@ -1,78 +1,31 @@
-"""Messages between nodes: batches of requests over HTTP, and their replies.
+"""The kernel's messages about records, buckets, chunks and Merkle trees: requests, then replies.
 
-A request body is one format byte and a msgpack array of requests. The response has one reply for
-each of them, in the same order. Between members, both also carry the sender's `MessageOrigin`. If a
-request fails, its reply is an `ErrorReply`, and the others are not affected.
-
-docs/PROTOCOL.md lists all messages. `tag` identifies a message in its encoding. Tags and the order
-of fields must never change.
+`dynamo.kernel.peers.local` answers most of them. `dynamo.kernel.wire.message` explains the
+attributes of a request.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from types import GenericAlias
-from typing import Any, Generic, TypeVar
-
-import msgspec
-from msgspec import defstruct
-from msgspec.msgpack import Decoder
-
-from dynamo.errors import PeerBroke
-from dynamo.features.conditions.messages import (
-    Accept,
-    Accepted,
-    Outbid,
-    Prepare,
-    Promised,
-    ProposalsReply,
-    TakeOver,
-)
-from dynamo.features.deliveries.messages import DeliveriesRead, DeliveriesReply
-from dynamo.features.feed.messages import (
-    FeedLook,
-    FeedLookReply,
-    FeedRead,
-    FeedReadReply,
-    FeedWake,
-    FeedWakeReply,
-)
-from dynamo.features.first_release.messages import BucketMake, Coordinate, CoordinateReply
-from dynamo.features.multicore.messages import HostAnswer, HostQuestion
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import (
-    LayoutAccept,
-    LayoutLearn,
-    LayoutPrepare,
-    LayoutRead,
-    LayoutReply,
-    TombstoneCheck,
-    TombstoneCheckReply,
-    TombstoneDrain,
-    TombstoneDrainReply,
-    TombstoneFence,
-    TombstonePurge,
-)
-from dynamo.kernel.wire.control_messages import PeerReply as PeerReply
-from dynamo.kernel.wire.control_messages import PeerRequest as PeerRequest
-from dynamo.kernel.wire.control_messages import Reserve as Reserve
-from dynamo.kernel.wire.control_messages import ReserveReply as ReserveReply
-from dynamo.kernel.wire.control_messages import StampRead as StampRead
-from dynamo.kernel.wire.control_messages import StampReply as StampReply
+from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane
+from dynamo.kernel.wire.message import PeerReply as PeerReply
+from dynamo.kernel.wire.message import PeerRequest as PeerRequest
+from dynamo.kernel.wire.protocol import RESERVED_DOTS, VERIFIED_CHUNKS
 
-FORMAT = b"\x01"
-"""First byte of a batch without an origin."""
-
-ENVELOPE = b"\x02"
-"""First byte of a batch with an origin."""
-
-T = TypeVar("T")
+SCANS = Lane(2)
+CHUNK_LISTS = Lane(2)
+VERIFICATIONS = Lane(2)
+TREES = Lane(1)
+PULLS = Lane(2)
 
 
-class Read(PeerRequest, frozen=True, array_like=True, tag=1):
+class Read(PeerRequest, frozen=True, tag=1):
     """Ask for the record of a key, with owned and hinted copies merged."""
+
+    lane = READS
+    is_foreground = needs_same_ring = True
 
     bucket_id: bytes
     key: bytes
@@ -88,8 +41,12 @@ class Read(PeerRequest, frozen=True, array_like=True, tag=1):
     fails no request, and the reply has what was merged into it since."""
 
 
-class Merge(PeerRequest, frozen=True, array_like=True, tag=2):
+class Merge(PeerRequest, frozen=True, tag=2):
     """Merge `record` into the peer's copy."""
+
+    lane = WRITES
+    # No client waits for a hinted handoff. It counts all the same, because it uses the same disk.
+    is_foreground = needs_same_ring = is_fenced = True
 
     bucket_id: bytes
     key: bytes
@@ -100,9 +57,55 @@ class Merge(PeerRequest, frozen=True, array_like=True, tag=2):
     hint_for: str = ""
     """The owner for which the peer is a fallback. The copy is then stored with a hint."""
 
+    def payload_bytes(self) -> int:
+        return len(self.key) + size_of(self.record)
 
-class Scan(PeerRequest, frozen=True, array_like=True, tag=4):
+
+class Reserve(PeerRequest, frozen=True, tag=3):
+    """Ask an owner to reserve a dot for a write that the sender publishes.
+
+    This changes no record. So it does no harm if the request is handled late or twice.
+    """
+
+    lane = READS
+    since = RESERVED_DOTS
+    is_foreground = needs_same_ring = True
+
+    bucket_id: bytes
+    key: bytes
+    write: bytes
+    """Id of the write. Empty for a delete that needs no dot."""
+
+    context: dict[str, int] | None
+    """The context that the client sent. None stands for all that the owner holds."""
+
+    latest: bool = False
+
+
+class StampRead(PeerRequest, frozen=True, tag=17):
+    """Ask for the highest stamp of a key.
+
+    In buckets that keep the latest version, a new write must have a higher one.
+    """
+
+    lane = READS
+    since = RESERVED_DOTS
+    is_foreground = needs_same_ring = True
+
+    bucket_id: bytes
+    key: bytes
+    write: bytes = b""
+    """Id of a write that the client may repeat, else empty."""
+
+    others: tuple[tuple[bytes, bytes, bytes], ...] = ()
+    """Further keys, which only earlier releases send. They ask again for those without answer."""
+
+
+class Scan(PeerRequest, frozen=True, tag=4):
     """Ask for the keys of a bucket in byte order."""
+
+    lane = SCANS
+    needs_same_ring = True
 
     bucket_id: bytes
     after: bytes
@@ -124,48 +127,65 @@ class Scan(PeerRequest, frozen=True, array_like=True, tag=4):
     request."""
 
 
-class BucketRead(PeerRequest, frozen=True, array_like=True, tag=5):
+class BucketRead(PeerRequest, frozen=True, tag=5):
     """Ask for the state of a bucket name."""
+
+    lane = READS
 
     name: str
 
 
-class BucketMerge(PeerRequest, frozen=True, array_like=True, tag=6):
+class BucketMerge(PeerRequest, frozen=True, tag=6):
     """Merge these bucket states into the peer's. The reply has the peer's resulting states."""
+
+    lane = WRITES
 
     buckets: tuple[Bucket, ...]
 
 
-class BucketList(PeerRequest, frozen=True, array_like=True, tag=7):
+class BucketList(PeerRequest, frozen=True, tag=7):
     """Ask for all bucket states, including deleted ones, after the name `after`."""
+
+    lane = READS
 
     after: str = ""
 
 
-class BucketClaim(PeerRequest, frozen=True, array_like=True, tag=8):
+class BucketClaim(PeerRequest, frozen=True, tag=8):
     """Ask if `request` may create this generation of a bucket. This does not create anything.
 
     The answer is no if another request asked first, or if the bucket has this generation already.
     """
+
+    lane = READS
+    since = RESERVED_DOTS
 
     name: str
     generation: int
     request: str
 
 
-class BucketSizes(PeerRequest, frozen=True, array_like=True, tag=19):
+class BucketSizes(PeerRequest, frozen=True, tag=19):
     """Ask how much the peer owns of each bucket."""
 
+    lane = READS
+    since = RESERVED_DOTS
 
-class BucketForward(PeerRequest, frozen=True, array_like=True, tag=16):
+
+class BucketForward(PeerRequest, frozen=True, tag=16):
     """Ask the peer to forward a bucket state to the member `to`, which the sender cannot reach."""
+
+    lane = RELAYS
+    since = RESERVED_DOTS
 
     to: str
     bucket: Bucket
 
 
-class ChunksMissing(PeerRequest, frozen=True, array_like=True, tag=9):
+class ChunksMissing(PeerRequest, frozen=True, tag=9):
     """Ask which of these chunks are not on the peer's disk."""
+
+    lane = CHUNK_LISTS
 
     digests: tuple[bytes, ...]
     upload: bytes = b""
@@ -173,25 +193,33 @@ class ChunksMissing(PeerRequest, frozen=True, array_like=True, tag=9):
     only says that this upload goes on."""
 
 
-class ChunksVerify(PeerRequest, frozen=True, array_like=True, tag=20):
+class ChunksVerify(PeerRequest, frozen=True, tag=20):
     """Ask the peer to read these chunks, and to tell which of them it does not have intact."""
+
+    lane = VERIFICATIONS
+    since = VERIFIED_CHUNKS
 
     digests: tuple[bytes, ...]
 
 
-class ChunksDiscard(PeerRequest, frozen=True, array_like=True, tag=10):
+class ChunksDiscard(PeerRequest, frozen=True, tag=10):
     """Tell the peer to free the chunks of a failed upload, except those that records refer to."""
+
+    lane = WRITES
 
     digests: tuple[bytes, ...]
     upload: bytes = b""
     """Name of the upload (`dynamo.kernel.storage.records.chunk_uses`)."""
 
 
-class ChunksKeep(PeerRequest, frozen=True, array_like=True, tag=18):
+class ChunksKeep(PeerRequest, frozen=True, tag=18):
     """Ask the peer to keep chunks for a download, even if no record refers to them any more.
 
     This replaces the last request of the same `reader`.
     """
+
+    lane = CHUNK_LISTS
+    since = RESERVED_DOTS
 
     reader: str
     digests: tuple[bytes, ...]
@@ -199,15 +227,19 @@ class ChunksKeep(PeerRequest, frozen=True, array_like=True, tag=18):
     """Time after which the chunks may be freed."""
 
 
-class Inspect(PeerRequest, frozen=True, array_like=True, tag=11):
+class Inspect(PeerRequest, frozen=True, tag=11):
     """Ask for the owned copy and the hinted copy of a key, each by itself and without content."""
+
+    lane = READS
 
     bucket_id: bytes
     key: bytes
 
 
-class TreeRoots(PeerRequest, frozen=True, array_like=True, tag=12):
+class TreeRoots(PeerRequest, frozen=True, tag=12):
     """Compare the Merkle trees of partitions, for buckets with a certain number of copies."""
+
+    lane = TREES
 
     sender: str
     of: int
@@ -233,8 +265,10 @@ class TreeRoots(PeerRequest, frozen=True, array_like=True, tag=12):
     content. All others were equal."""
 
 
-class TreeLevel(PeerRequest, frozen=True, array_like=True, tag=13):
+class TreeLevel(PeerRequest, frozen=True, tag=13):
     """Ask for the hashes of the children of these nodes. The root has level 0."""
+
+    lane = TREES
 
     copies: int
     partition: int
@@ -242,8 +276,10 @@ class TreeLevel(PeerRequest, frozen=True, array_like=True, tag=13):
     nodes: tuple[int, ...]
 
 
-class TreeKeys(PeerRequest, frozen=True, array_like=True, tag=14):
+class TreeKeys(PeerRequest, frozen=True, tag=14):
     """Ask for the keys in these leaves, in order, after the position `after`."""
+
+    lane = TREES
 
     copies: int
     partition: int
@@ -251,13 +287,15 @@ class TreeKeys(PeerRequest, frozen=True, array_like=True, tag=14):
     after: bytes = b""
 
 
-class Pull(PeerRequest, frozen=True, array_like=True, tag=15):
+class Pull(PeerRequest, frozen=True, tag=15):
     """Ask for the complete records of these keys, of which each is a bucket id and a key."""
+
+    lane = PULLS
 
     keys: tuple[tuple[bytes, bytes], ...]
 
 
-class ReadReply(PeerReply, frozen=True, array_like=True, tag=1):
+class ReadReply(PeerReply, frozen=True, tag=1):
     """The reply to `Read`."""
 
     record: Record
@@ -265,15 +303,46 @@ class ReadReply(PeerReply, frozen=True, array_like=True, tag=1):
     """Members that may hold writes which the peer missed. The answer counts only together with
     theirs."""
 
+    def payload_bytes(self) -> int:
+        return size_of(self.record)
 
-class MergeReply(PeerReply, frozen=True, array_like=True, tag=2):
+
+class MergeReply(PeerReply, frozen=True, tag=2):
     """The reply to `Merge`, sent when the merge is on disk."""
 
     context: dict[str, int]
     """The causal context of the merged record."""
 
 
-class ScanReply(PeerReply, frozen=True, array_like=True, tag=4):
+class ReserveReply(PeerReply, frozen=True, tag=3):
+    """The reserved dot, and what the new version has to respect."""
+
+    actor: str
+    counter: int
+    stamp: int
+    """The new version's stamp must be higher than this one."""
+
+    record: Record
+    """The owner's record of the key, without the versions that the write replaces."""
+
+    def payload_bytes(self) -> int:
+        return size_of(self.record)
+
+
+class StampReply(PeerReply, frozen=True, tag=17):
+    """The reply to `StampRead`."""
+
+    stamp: int
+    """The highest stamp, 0 if there is no version."""
+
+    knows_write: bool = False
+    """True if another try of the write is stored here, or was replaced."""
+
+    others: tuple[tuple[int, bool], ...] = ()
+    """The answers for further keys, which only earlier releases send."""
+
+
+class ScanReply(PeerReply, frozen=True, tag=4):
     """The reply to `Scan`."""
 
     entries: tuple[tuple[bytes, Record], ...]
@@ -289,7 +358,7 @@ class ScanReply(PeerReply, frozen=True, array_like=True, tag=4):
     """Those of the keys whose record is corrupt on the peer. Their entries are empty."""
 
 
-class BucketsReply(PeerReply, frozen=True, array_like=True, tag=5):
+class BucketsReply(PeerReply, frozen=True, tag=5):
     """The reply to `BucketRead`, `BucketMerge`, `BucketList` and `BucketForward`."""
 
     buckets: tuple[Bucket, ...]
@@ -300,7 +369,7 @@ class BucketsReply(PeerReply, frozen=True, array_like=True, tag=5):
     """In the reply to `BucketRead`, the highest stamp that the member has given or seen."""
 
 
-class BucketClaimReply(PeerReply, frozen=True, array_like=True, tag=6):
+class BucketClaimReply(PeerReply, frozen=True, tag=6):
     """The reply to `BucketClaim`."""
 
     coordinator: str
@@ -309,7 +378,7 @@ class BucketClaimReply(PeerReply, frozen=True, array_like=True, tag=6):
     """True if the request may create the bucket."""
 
 
-class BucketSizesReply(PeerReply, frozen=True, array_like=True, tag=19):
+class BucketSizesReply(PeerReply, frozen=True, tag=19):
     """The reply to `BucketSizes`."""
 
     sizes: tuple[tuple[bytes, int, int], ...]
@@ -323,13 +392,13 @@ class BucketSizesReply(PeerReply, frozen=True, array_like=True, tag=19):
     delete markers, and whether that number is exact."""
 
 
-class ChunksReply(PeerReply, frozen=True, array_like=True, tag=7):
+class ChunksReply(PeerReply, frozen=True, tag=7):
     """Digests of the requested chunks that the peer does not have."""
 
     digests: tuple[bytes, ...]
 
 
-class InspectReply(PeerReply, frozen=True, array_like=True, tag=8):
+class InspectReply(PeerReply, frozen=True, tag=8):
     """The reply to `Inspect`."""
 
     owned: Record
@@ -345,21 +414,21 @@ class InspectReply(PeerReply, frozen=True, array_like=True, tag=8):
     """Time when the partition was last compared with another owner, in seconds since the epoch."""
 
 
-class TreeRootsReply(PeerReply, frozen=True, array_like=True, tag=9):
+class TreeRootsReply(PeerReply, frozen=True, tag=9):
     """The reply to `TreeRoots`."""
 
     roots: tuple[bytes, ...]
     """The peer's root of each partition, b"" if it is not known yet."""
 
 
-class TreeLevelReply(PeerReply, frozen=True, array_like=True, tag=10):
+class TreeLevelReply(PeerReply, frozen=True, tag=10):
     """The reply to `TreeLevel`."""
 
     hashes: bytes
     """Eight bytes for each child, in order."""
 
 
-class TreeKeysReply(PeerReply, frozen=True, array_like=True, tag=11):
+class TreeKeysReply(PeerReply, frozen=True, tag=11):
     """The reply to `TreeKeys`."""
 
     keys: tuple[tuple[bytes, bytes, int], ...]
@@ -369,7 +438,7 @@ class TreeKeysReply(PeerReply, frozen=True, array_like=True, tag=11):
     """Position up to which the list is complete, b"" if there is nothing more."""
 
 
-class PullReply(PeerReply, frozen=True, array_like=True, tag=12):
+class PullReply(PeerReply, frozen=True, tag=12):
     """The reply to `Pull`."""
 
     records: tuple[bytes, ...]
@@ -383,7 +452,7 @@ class PullReply(PeerReply, frozen=True, array_like=True, tag=12):
     pauses accordingly."""
 
 
-class ErrorReply(PeerReply, frozen=True, array_like=True, tag=99):
+class ErrorReply(PeerReply, frozen=True, tag=99):
     """An error, with all that the receiver needs to raise it again."""
 
     code: str
@@ -397,126 +466,40 @@ class ErrorReply(PeerReply, frozen=True, array_like=True, tag=99):
     texts: tuple[str, ...] = ()
 
 
-AnyOp = (
-    Read
-    | Merge
-    | Reserve
-    | Scan
-    | BucketRead
-    | BucketMerge
-    | BucketList
-    | BucketClaim
-    | BucketForward
-    | BucketSizes
-    | ChunksMissing
-    | ChunksVerify
-    | ChunksDiscard
-    | ChunksKeep
-    | Inspect
-    | TreeRoots
-    | TreeLevel
-    | TreeKeys
-    | Pull
-    | StampRead
-    | TombstoneCheck
-    | TombstoneDrain
-    | TombstoneFence
-    | TombstonePurge
-    | LayoutRead
-    | LayoutPrepare
-    | LayoutAccept
-    | LayoutLearn
-    | Prepare
-    | Accept
-    | TakeOver
-    | FeedRead
-    | FeedLook
-    | FeedWake
-    | DeliveriesRead
-    | HostQuestion
+MESSAGES = (
+    Read,
+    Merge,
+    Reserve,
+    StampRead,
+    Scan,
+    BucketRead,
+    BucketMerge,
+    BucketList,
+    BucketClaim,
+    BucketSizes,
+    BucketForward,
+    ChunksMissing,
+    ChunksVerify,
+    ChunksDiscard,
+    ChunksKeep,
+    Inspect,
+    TreeRoots,
+    TreeLevel,
+    TreeKeys,
+    Pull,
+    ReadReply,
+    MergeReply,
+    ReserveReply,
+    StampReply,
+    ScanReply,
+    BucketsReply,
+    BucketClaimReply,
+    BucketSizesReply,
+    ChunksReply,
+    InspectReply,
+    TreeRootsReply,
+    TreeLevelReply,
+    TreeKeysReply,
+    PullReply,
+    ErrorReply,
 )
-AnyReply = (
-    ReadReply
-    | MergeReply
-    | ReserveReply
-    | ScanReply
-    | BucketsReply
-    | BucketClaimReply
-    | BucketSizesReply
-    | ChunksReply
-    | InspectReply
-    | TreeRootsReply
-    | TreeLevelReply
-    | TreeKeysReply
-    | PullReply
-    | StampReply
-    | TombstoneCheckReply
-    | TombstoneDrainReply
-    | LayoutReply
-    | Promised
-    | Accepted
-    | Outbid
-    | ProposalsReply
-    | FeedReadReply
-    | FeedLookReply
-    | FeedWakeReply
-    | DeliveriesReply
-    | HostAnswer
-    | ErrorReply
-)
-
-
-FirstOp = Coordinate | BucketMake
-FirstReply = CoordinateReply | ErrorReply
-"""The messages that only members of the first release send."""
-
-_encode = msgspec.msgpack.Encoder().encode
-
-
-class _BatchDecoder(Generic[T]):
-    """Decodes batches of one union of messages, or else of the union of the first release."""
-
-    def __init__(self, usual: Any, first: Any) -> None:
-        self._decoders: dict[bytes, list[Decoder[Any]]] = {FORMAT: [], ENVELOPE: []}
-        for union in (usual, first):
-            batch = GenericAlias(list, union)
-            fields = [("origin", MessageOrigin), ("batch", batch)]
-            self._decoders[FORMAT].append(Decoder(batch))
-            self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
-
-    def open(self, data: bytes) -> tuple[MessageOrigin | None, list[T]]:
-        """Return the sender and the messages in a body. Raises `PeerBroke` if it is not valid."""
-        form, why = data[:1], ""
-        if form not in self._decoders:
-            raise PeerBroke("peer", "sent a batch of unknown format")
-        for decoder in self._decoders[form]:
-            try:
-                found = decoder.decode(memoryview(data)[1:])
-            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-                why = why or str(error)
-            else:
-                return (found.origin, found.batch) if form == ENVELOPE else (None, found)
-        raise PeerBroke("peer", f"sent a batch that does not decode: {why}")
-
-
-open_ops = _BatchDecoder[AnyOp | FirstOp](AnyOp, FirstOp).open
-open_replies = _BatchDecoder[AnyReply | FirstReply](AnyReply, FirstReply).open
-
-
-def encode(
-    batch: Sequence[PeerRequest] | Sequence[PeerReply], origin: MessageOrigin | None = None
-) -> bytes:
-    """Return a batch as bytes. `origin` is the sender, if it is a member."""
-    if origin is None:
-        return FORMAT + _encode(batch)
-    return ENVELOPE + _encode((origin, batch))
-
-
-def decode_ops(data: bytes) -> list[AnyOp | FirstOp]:
-    """Return the requests in a body. Raises `PeerBroke` if the body is not valid."""
-    return open_ops(data)[1]
-
-
-def decode_replies(data: bytes) -> list[AnyReply | FirstReply]:
-    """Return the replies in a body. Raises `PeerBroke` if the body is not valid."""
-    return open_replies(data)[1]

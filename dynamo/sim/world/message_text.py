@@ -7,7 +7,7 @@ import zlib
 from dynamo.errors import DynamoError
 from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec
 from dynamo.kernel.gossip.swim.messages import KINDS
-from dynamo.kernel.wire import peer_messages
+from dynamo.node.messages import PEER_MESSAGES
 
 CLUSTER = "sim"
 """The name of every simulated cluster. These clusters have no secret, so the trace can show their
@@ -45,7 +45,7 @@ def stream_text(data: bytes) -> str:
 
 def _operations(body: bytes) -> str:
     try:
-        ops = peer_messages.decode_ops(body)
+        _, ops = PEER_MESSAGES.requests.open(body)
     except DynamoError:
         return "(part of a batch)"
     return ", ".join(type(op).__name__ for op in ops[:4]) + (" ..." if len(ops) > 4 else "")

@@ -9,8 +9,10 @@ from dynamo.errors import BadRequest, NotReady
 from dynamo.features.first_release.messages import BucketMake, Coordinate
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
 from tests.support.cluster import TestCluster
+from tests.support.messages import decode_ops
 
 TOKEN = "AYy7v7xeSPeSgaJuMQc"
 """A token of commit 8391103 for the key "k" in the bucket with the id b"12345678"."""
@@ -29,7 +31,7 @@ def test_both_meanings_of_a_tag_are_told_apart() -> None:
         BucketMake("b", "create"),
         peer_messages.BucketClaim("b", 1, "n1/1"),
     ):
-        assert peer_messages.decode_ops(peer_messages.encode([op])) == [op]
+        assert decode_ops(encode_batch([op])) == [op]
 
 
 @pytest.mark.parametrize("second_is_old", [True, False])

@@ -10,8 +10,7 @@ from dynamo.errors import BadRequest, QuorumNotMet
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.wire.control_messages import ReserveReply
-from dynamo.kernel.wire.peer_messages import Merge, Reserve
+from dynamo.kernel.wire.peer_messages import Merge, Reserve, ReserveReply
 from tests.support.cluster import TestCluster
 from tests.support.disk import record
 

@@ -15,7 +15,8 @@ from dynamo.errors import Overloaded, PeerBroke, PeerUnreachable, StorageFull
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import batch_queue as lane_module
 from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, BatchQueue
-from dynamo.kernel.wire import error_codec, peer_messages
+from dynamo.kernel.wire import error_codec
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.peer_messages import (
     BucketRead,
     ErrorReply,
@@ -164,7 +165,7 @@ def test_a_batch_has_a_limit_in_bytes() -> None:
     for _ in range(5):
         peer.turn()
     assert peer.sizes() == [19, 19, 19], "a twentieth would be more than the limit"
-    largest = max(len(peer_messages.encode(ops)) for ops, _ in peer.batches)
+    largest = max(len(encode_batch(ops)) for ops, _ in peer.batches)
     assert largest <= lane_module.BYTES_MAX
 
 

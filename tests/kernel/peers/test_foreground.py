@@ -13,6 +13,7 @@ from dynamo.http.channel import COLLECT_MAX
 from dynamo.http.site import site
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.request_signing import Signer
 from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client, multipart, request_bytes
@@ -147,7 +148,7 @@ def test_a_batch_from_a_peer_is_measured_if_clients_wait_for_all_of_it(
         foreground=lambda *wait: told.append(wait),
     )
     client = Client(faces)
-    client.send(request_bytes("POST", "/peer/ops", peer_messages.encode(ops)))
+    client.send(request_bytes("POST", "/peer/ops", encode_batch(ops)))
     clock.advance(0.5)
     local.held.callback([])
     assert client.responses()[0].status == 200

@@ -21,9 +21,11 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW, OUT_ROW, PROMISE_ROW, LayoutStore
 from dynamo.kernel.storage.state.node_state import REFILL, NodeState
 from dynamo.kernel.wire import control_messages, peer_messages
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.peer_messages import ErrorReply
 from dynamo.kernel.wire.request_signing import Signer
+from dynamo.node.messages import PEER_MESSAGES
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.http import Client, request_bytes
 
@@ -69,10 +71,10 @@ def sent(
     )
     client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=1 << 20))
     origin = None if theirs is None else MessageOrigin("n2", 1, "b", 1, 1, 1, theirs)
-    client.send(request_bytes("POST", "/peer/ops", peer_messages.encode(ops, origin)))
+    client.send(request_bytes("POST", "/peer/ops", encode_batch(ops, origin)))
     (answer,) = client.responses()
     assert answer.status == 200
-    return local.asked, peer_messages.open_replies(answer.body)[1]
+    return local.asked, PEER_MESSAGES.replies.open(answer.body)[1]
 
 
 @pytest.mark.parametrize("op", BY_RING, ids=lambda op: type(op).__name__)

@@ -7,7 +7,6 @@ import pytest
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, answer_verify
-from dynamo.kernel.peers.older_peers import call_older
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.repair.hinted_handoff import CONFIRMED_AT_ONCE
 from dynamo.kernel.wire.peer_messages import ChunksVerify
@@ -38,7 +37,7 @@ def release(request, monkeypatch) -> None:
     call = RemoteReplica.call
 
     def call_an_older_peer(peer, op):
-        return call_older(peer.name, op, peer.call) if type(op) is ChunksVerify else call(peer, op)
+        return peer._call_older(op) if type(op) is ChunksVerify else call(peer, op)
 
     if request.param == "older release":
         monkeypatch.setattr(RemoteReplica, "call", call_an_older_peer)

@@ -13,7 +13,7 @@ from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.model.size_limits import CHUNKS_MAX, RECORD_BYTES_MAX, VERSIONS_MAX, size_of
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.local import REPLIES_BYTES_MAX, fit_replies
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.error_codec import AGAIN
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply, ReadReply
 from dynamo.rest.write_headers import META_BYTES_MAX
@@ -125,7 +125,7 @@ def test_replies_that_do_not_fit_are_left_for_another_request() -> None:
     small = MergeReply({"a": 1})
     assert fit_replies([large, large, small, large]) == [large, AGAIN, small, AGAIN]
     assert fit_replies([ReadReply(siblings(5, REPLIES_BYTES_MAX // 4)), large])[1] == AGAIN
-    assert len(peer_messages.encode(fit_replies([large] * 9))) < 2 * REPLIES_BYTES_MAX
+    assert len(encode_batch(fit_replies([large] * 9))) < 2 * REPLIES_BYTES_MAX
 
 
 def test_the_record_of_the_largest_file_fits_into_a_request_between_nodes() -> None:
@@ -134,4 +134,4 @@ def test_the_record_of_the_largest_file_fits_into_a_request_between_nodes() -> N
     meta = {"a" * 100: "b" * META_BYTES_MAX}
     draft = make_draft(write=b"w", size=1, etag="e", meta=meta, chunks=names, sizes=sizes)
     merge = Merge(b"incarnat", b"k" * 1024, Record().put(draft, actor="n1", stamp=1 << 60))
-    assert len(peer_messages.encode([merge])) + 64 * 1024 < BATCH_BYTES_MAX
+    assert len(encode_batch([merge])) + 64 * 1024 < BATCH_BYTES_MAX

@@ -26,6 +26,7 @@ from dynamo.errors import (
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.wire import error_codec, node_info, peer_messages
+from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.request_signing import FRESH_S, Signer
 from dynamo.kernel.wire.row_codec import (
@@ -43,7 +44,9 @@ from dynamo.kernel.wire.row_codec import (
     RowCodec,
     RowSeal,
 )
+from dynamo.node.messages import PEER_MESSAGES
 from tests.support.examples import examples
+from tests.support.messages import decode_ops, decode_replies
 
 TEXT = st.text(max_size=8)
 SMALL = st.binary(max_size=8)
@@ -243,8 +246,8 @@ def test_a_row_with_a_valid_checksum_and_wrong_fields_is_corrupt(head: bytes) ->
 @settings(max_examples=examples(200))
 @given(st.lists(OPS, max_size=4), st.lists(REPLIES, max_size=4))
 def test_batches_of_operations_and_replies_come_back(ops: list[Any], replies: list[Any]) -> None:
-    assert peer_messages.decode_ops(peer_messages.encode(ops)) == ops
-    assert peer_messages.decode_replies(peer_messages.encode(replies)) == replies
+    assert decode_ops(encode_batch(ops)) == ops
+    assert decode_replies(encode_batch(replies)) == replies
 
 
 @given(st.lists(OPS, max_size=2), st.lists(REPLIES, max_size=2), TEXT, st.integers(0, 1 << 62))
@@ -253,19 +256,19 @@ def test_an_envelope_names_the_sender(
 ) -> None:
     """The operations in it are the same as without an envelope."""
     origin = MessageOrigin(name, 7, "boot", commit)
-    assert peer_messages.open_ops(peer_messages.encode(ops, origin)) == (origin, ops)
-    assert peer_messages.open_replies(peer_messages.encode(replies, origin)) == (origin, replies)
-    assert peer_messages.open_ops(peer_messages.encode(ops)) == (None, ops)
-    assert peer_messages.decode_ops(peer_messages.encode(ops, origin)) == ops
+    assert PEER_MESSAGES.requests.open(encode_batch(ops, origin)) == (origin, ops)
+    assert PEER_MESSAGES.replies.open(encode_batch(replies, origin)) == (origin, replies)
+    assert PEER_MESSAGES.requests.open(encode_batch(ops)) == (None, ops)
+    assert decode_ops(encode_batch(ops, origin)) == ops
 
 
-@pytest.mark.parametrize("decode", [peer_messages.decode_ops, peer_messages.decode_replies])
+@pytest.mark.parametrize("decode", [decode_ops, decode_replies])
 def test_a_malformed_batch_is_the_peers_fault(decode: Any) -> None:
     """The decoder raises `PeerBroke` and no other exception."""
 
     @given(st.lists(OPS, min_size=1, max_size=2), st.binary(max_size=20), st.integers(0, 200))
     def check(ops: list[Any], noise: bytes, at: int) -> None:
-        data = peer_messages.encode(ops)
+        data = encode_batch(ops)
         for bad in (data[: at % len(data)], data + b"\0", b"\x02" + data[1:], b""):
             with pytest.raises(PeerBroke):
                 decode(bad)
@@ -307,7 +310,7 @@ ERRORS = [
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: type(error).__name__)
 def test_an_error_keeps_its_type_and_data_over_the_network(error: Any) -> None:
     """So the coordinator treats an error in the same way, wherever it was raised."""
-    fault = peer_messages.decode_replies(peer_messages.encode([error_codec.encode_error(error)]))[0]
+    fault = decode_replies(encode_batch([error_codec.encode_error(error)]))[0]
     assert isinstance(fault, peer_messages.ErrorReply)
     again = error_codec.decode_error("n2", fault)
     assert type(again) is type(error)

@@ -7,10 +7,14 @@ import re
 from collections import Counter
 from pathlib import Path
 
-from dynamo.kernel.peers.older_peers import SINCE
+import pytest
+
+from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.storage.state.store_format import FORMATS
+from dynamo.kernel.wire.message import PeerMessage, PeerRequest
 from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
-from tests.support.formats import describe_formats
+from dynamo.node.messages import PEER_MESSAGES
+from tests.support.formats import describe_formats, encoded_structs
 
 TABLE = Path(__file__).with_name("formats.txt")
 RELEASED = {
@@ -24,6 +28,7 @@ RELEASED = {
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
+REQUESTS = [kind for kind in PEER_MESSAGES.kinds if issubclass(kind, PeerRequest)]
 
 
 def read_table() -> dict[str, list[str]]:
@@ -78,6 +83,18 @@ def test_later_requests_are_not_sent_to_older_members() -> None:
         for line in lines
         if " is request " in line and int(name.split()[1]) > RESERVED_DOTS
     }
-    assert {
-        kind.__name__: since for kind, since in SINCE.items() if since > RESERVED_DOTS
-    } == wanted
+    assert {kind.__name__: kind.since for kind in REQUESTS if kind.since > RESERVED_DOTS} == wanted
+
+
+def test_a_node_knows_every_message_and_the_lane_of_each_request() -> None:
+    defined = {struct for struct in encoded_structs() if issubclass(struct, PeerMessage)}
+    assert defined == set(PEER_MESSAGES.kinds), "Add it to `MESSAGES` in its module."
+    assert [kind for kind in REQUESTS if not hasattr(kind, "lane")] == []
+
+
+def test_a_tag_that_is_used_twice_fails_at_once() -> None:
+    class Peek(PeerRequest, frozen=True, tag=1):
+        pass
+
+    with pytest.raises(TypeError, match="Read and Peek both have the tag 1"):
+        MessageTable([Peek])

@@ -1,0 +1,36 @@
+"""Requests of the first release that give the same answer as later ones, which it does not know."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.peers.message_table import Substitute
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import (
+    ChunksKeep,
+    ChunksMissing,
+    Read,
+    ReadReply,
+    StampRead,
+    StampReply,
+)
+
+
+def _read_stamp(peer: Replica, op: StampRead) -> Deferred[PeerReply]:
+    def highest_stamp(reply: PeerReply) -> PeerReply:
+        assert isinstance(reply, ReadReply)
+        stamp = max((version.stamp for version in reply.record.versions), default=0)
+        return StampReply(stamp, bool(op.write) and reply.record.has_write(op.write))
+
+    return peer.call(Read(op.bucket_id, op.key, False)).addCallback(highest_stamp)
+
+
+def _look_for_chunks(peer: Replica, op: ChunksKeep) -> Deferred[PeerReply]:
+    return peer.call(ChunksMissing(op.digests))
+
+
+SUBSTITUTES: dict[type[PeerRequest], Substitute] = {
+    StampRead: _read_stamp,
+    ChunksKeep: _look_for_chunks,
+}

@@ -1,0 +1,77 @@
+"""The encoding of batches of messages, which are the bodies of `POST /peer/ops`.
+
+A request body is one format byte and a msgpack array of requests. The response has one reply for
+each of them, in the same order. Between members, both also carry the sender's `MessageOrigin`. If a
+request fails, its reply is an `ErrorReply`, and the others are not affected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import reduce
+from operator import or_
+from types import GenericAlias
+from typing import Any, Generic, TypeVar
+
+import msgspec
+from msgspec import defstruct
+from msgspec.msgpack import Decoder
+
+from dynamo.errors import PeerBroke
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.message import PeerMessage
+
+FORMAT = b"\x01"
+"""First byte of a batch without an origin."""
+
+ENVELOPE = b"\x02"
+"""First byte of a batch with an origin."""
+
+M = TypeVar("M", bound=PeerMessage)
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def encode_batch(batch: Sequence[PeerMessage], origin: MessageOrigin | None = None) -> bytes:
+    """Return a batch as bytes. `origin` is the sender, if it is a member."""
+    if origin is None:
+        return FORMAT + _encode(batch)
+    return ENVELOPE + _encode((origin, batch))
+
+
+class BatchDecoder(Generic[M]):
+    """Decodes batches whose messages are all of one of the `groups`, which it tries in order.
+
+    Raises `TypeError` if two messages of a group have the same tag.
+    """
+
+    def __init__(self, *groups: Sequence[type[M]]) -> None:
+        self._decoders: dict[bytes, list[Decoder[Any]]] = {FORMAT: [], ENVELOPE: []}
+        for kinds in filter(None, groups):
+            _require_unique_tags(kinds)
+            batch = GenericAlias(list, reduce(or_, kinds))
+            fields = [("origin", MessageOrigin), ("batch", batch)]
+            self._decoders[FORMAT].append(Decoder(batch))
+            self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
+
+    def open(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
+        """Return the sender and the messages in a body. Raises `PeerBroke` if it is not valid."""
+        form, why = data[:1], ""
+        if form not in self._decoders:
+            raise PeerBroke("peer", "sent a batch of unknown format")
+        for decoder in self._decoders[form]:
+            try:
+                found = decoder.decode(memoryview(data)[1:])
+            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+                why = why or str(error)
+            else:
+                return (found.origin, found.batch) if form == ENVELOPE else (None, found)
+        raise PeerBroke("peer", f"sent a batch that does not decode: {why}")
+
+
+def _require_unique_tags(kinds: Sequence[type[PeerMessage]]) -> None:
+    by_tag: dict[object, type[PeerMessage]] = {}
+    for kind in kinds:
+        tag = kind.__struct_config__.tag
+        if (other := by_tag.setdefault(tag, kind)) is not kind:
+            raise TypeError(f"{other.__name__} and {kind.__name__} both have the tag {tag}.")

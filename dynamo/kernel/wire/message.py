@@ -1,0 +1,70 @@
+"""The base classes of all messages between nodes, and the lanes in which requests wait.
+
+A request says at its class how it travels (`PeerRequest`). `tag` identifies a message in its
+encoding. Tags and the order of fields must never change. docs/PROTOCOL.md lists all messages.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import attrs
+import msgspec
+
+from dynamo.kernel.wire.protocol import FORWARDED_WRITES
+
+
+@attrs.frozen(eq=False)
+class Lane:
+    """A kind of work that has its own queue to each peer.
+
+    So a read never waits behind a write that has to reach the disk.
+    """
+
+    in_flight_max: int
+    """The number of batches that may be on their way to a peer at the same time."""
+
+
+READS = Lane(1)
+WRITES = Lane(1)
+VOTES = Lane(4)
+RELAYS = Lane(4)
+"""For requests that may take long, because the peer asks others in turn."""
+
+
+class PeerMessage(msgspec.Struct, frozen=True, array_like=True):
+    """A request or a reply."""
+
+    is_retired: ClassVar[bool] = False
+    """True if a later version of the protocol gave the tag another meaning. Such messages need a
+    lane of their own, because a batch cannot mix them with others."""
+
+    def payload_bytes(self) -> int:
+        """Return about how many bytes of records the message has. This limits its batch."""
+        return 0
+
+
+class PeerRequest(PeerMessage, frozen=True):
+    """A request to another node. Each subclass sets `lane`, and of the rest what differs."""
+
+    lane: ClassVar[Lane]
+
+    since: ClassVar[int] = FORWARDED_WRITES
+    """The version of the protocol that introduced the request. Older members are not sent it."""
+
+    is_foreground: ClassVar[bool] = False
+    """True if a client waits for it. Background work yields when such requests get slow."""
+
+    needs_same_ring: ClassVar[bool] = False
+    """True if the result depends on who owns a key. Both nodes must use compatible layouts."""
+
+    is_fenced: ClassVar[bool] = False
+    """True if it carries a record, and so could bring back a deleted file if it arrives very late.
+    It is refused once its sender has abandoned it (`dynamo.kernel.peers.fences`)."""
+
+    is_idempotent: ClassVar[bool] = True
+    """False if it must not be sent again after a lost connection. It then needs its own lane."""
+
+
+class PeerReply(PeerMessage, frozen=True):
+    """The reply to a `PeerRequest`."""

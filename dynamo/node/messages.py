@@ -1,0 +1,20 @@
+"""The messages between nodes that have all features."""
+
+from __future__ import annotations
+
+from dynamo.features.conditions import messages as conditions
+from dynamo.features.deliveries import messages as deliveries
+from dynamo.features.feed import messages as feed
+from dynamo.features.first_release import messages as first_release
+from dynamo.features.first_release.substitutes import SUBSTITUTES
+from dynamo.features.multicore import messages as multicore
+from dynamo.kernel.peers.message_table import MessageTable
+
+PEER_MESSAGES = MessageTable(
+    conditions.MESSAGES,
+    deliveries.MESSAGES,
+    feed.MESSAGES,
+    first_release.MESSAGES,
+    multicore.MESSAGES,
+    substitutes=SUBSTITUTES,
+)
