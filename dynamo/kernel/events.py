@@ -1,7 +1,7 @@
 """Sentences about what happens in a cluster.
 
 Each function makes a `Notice` from facts. The log and `/v1/events` both have its text.
-`dynamo.kernel.membership.stories` decides when members and rings are worth a sentence.
+`dynamo.kernel.membership.member_notices` decides when members and rings are worth a sentence.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from dynamo.kernel import events
 from dynamo.kernel.events import Notice
 from dynamo.kernel.gossip.swim.effects import Event, MemberChanged
 from dynamo.kernel.gossip.swim.member import Liveness, Role
-from dynamo.kernel.membership.stories import MemberStory, RingStory
+from dynamo.kernel.membership.member_notices import MemberStory, RingStory
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.problems.rules.snapshot import Problem

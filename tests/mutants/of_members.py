@@ -47,7 +47,7 @@ MUTANTS = (
         ("I15", "I6"),
         (
             Edit(
-                "dynamo.kernel.membership.peers:PeerTable.update_member",
+                "dynamo.kernel.membership.peer_table:PeerTable.update_member",
                 "    known.member = member\n",
                 "    if known.member.liveness is not Liveness.ALIVE:\n"
                 "        member = member.with_liveness(Liveness.DEAD)\n"
@@ -77,7 +77,7 @@ MUTANTS = (
         ("I16", "I15"),
         (
             Edit(
-                "dynamo.kernel.membership.peers:PeerTable.founders",
+                "dynamo.kernel.membership.peer_table:PeerTable.founders",
                 "if self.absent_cluster():",
                 "if False:",
             ),

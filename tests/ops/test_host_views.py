@@ -7,7 +7,7 @@ import attrs
 from dynamo.features.multicore.problem_rules import merge_problems
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.interfaces import MemberStatus
-from dynamo.kernel.membership.stories import Repeats
+from dynamo.kernel.membership.member_notices import Repeats
 from dynamo.kernel.quorum.counting import fault_clause
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_statuses

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import QuorumNotMet, Refused
-from dynamo.kernel.membership.layout.trackers import UpdateTrackers
+from dynamo.kernel.membership.layout.progress import UpdateTrackers
 from tests.support.simulated import finish, make_bucket, put, read, start_world
 
 

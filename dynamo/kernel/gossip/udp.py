@@ -27,6 +27,7 @@ from twisted.internet.udp import Port
 from twisted.python.failure import Failure
 
 from dynamo.kernel.gossip.codec import NUMBER_MAX, BadDatagram, GossipCodec
+from dynamo.kernel.gossip.resolver import Resolver
 from dynamo.kernel.gossip.swim.effects import (
     Effect,
     ExchangeState,
@@ -45,7 +46,6 @@ from dynamo.kernel.gossip.swim.member import MemberId
 from dynamo.kernel.gossip.swim.messages import KINDS, State
 from dynamo.kernel.gossip.swim.probing import Outcome
 from dynamo.kernel.gossip.swim.state import NEVER
-from dynamo.kernel.gossip.transport import Resolver
 from dynamo.kernel.hosts import is_first, spoken_process
 from dynamo.log import FaultLog, make_logger
 from dynamo.runtime.stalls import timed

@@ -13,7 +13,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.peers import PeerTable, nearest_to_zero
+from dynamo.kernel.membership.peer_table import PeerTable, nearest_to_zero
 
 TOLERATED_S = 1.0
 """Smaller differences between clocks are not corrected."""

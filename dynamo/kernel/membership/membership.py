@@ -10,9 +10,9 @@ hold:
 - A new data directory gets an actor that no member has seen under the node's name. So the node
   waits for the answers of all live members first.
 - Each member has one standing, which says whether it may be used
-  (`dynamo.kernel.gossip.swim.standing`).
+  (`dynamo.kernel.membership.peer_health`).
 - A node that knows that it has missed a change of buckets or keys serves no client until it has
-  caught up (`dynamo.kernel.membership.own_standing`).
+  caught up (`dynamo.kernel.membership.own_health`).
 - A node that is only stopped announces this by gossip, so that nobody takes it for a failure. Its
   ownership does not change.
 """
@@ -29,6 +29,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.events import Tell, tell_nobody
 from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec, decode_state, encode_state
+from dynamo.kernel.gossip.resolver import TcpFallback
 from dynamo.kernel.gossip.swim.effects import (
     ExchangeState,
     GossipStopped,
@@ -42,21 +43,20 @@ from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, with_invited
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Outcome
-from dynamo.kernel.gossip.swim.standing import Standing
-from dynamo.kernel.gossip.transport import TcpFallback
 from dynamo.kernel.gossip.udp import GossipProtocol, MemberEvent, log_notice
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness as Word
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.layout.host_processes import HostMembers
+from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.membership.layout.trackers import FOLLOW_S
-from dynamo.kernel.membership.own_standing import REFRESH_S, OwnStanding
-from dynamo.kernel.membership.peers import SOON_S, PeerState, PeerTable, member_status
+from dynamo.kernel.membership.member_notices import MemberStory
+from dynamo.kernel.membership.own_health import REFRESH_S, OwnStanding
+from dynamo.kernel.membership.peer_health import Standing
+from dynamo.kernel.membership.peer_table import SOON_S, PeerState, PeerTable, member_status
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
-from dynamo.kernel.membership.stories import MemberStory
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember

@@ -16,8 +16,8 @@ import msgspec
 
 from dynamo.kernel.events import Notice, NoticeReport
 from dynamo.kernel.hosts import index_of
+from dynamo.kernel.membership.member_notices import TOGETHER_S, Repeats, RingStory
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.membership.stories import TOGETHER_S, Repeats, RingStory
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
 from dynamo.ops.cluster.host_status import host_statuses

@@ -26,7 +26,7 @@ from dynamo.kernel.hosts import by_host, host_of, spoken_process
 from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.membership.peers import PeerState
+from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk

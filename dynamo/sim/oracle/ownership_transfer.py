@@ -15,7 +15,7 @@ from typing import Protocol
 
 import attrs
 
-from dynamo.kernel.membership.layout.trackers import FOLLOW_S
+from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.sim.clients.workload import BUCKETS

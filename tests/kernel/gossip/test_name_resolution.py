@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import DNSLookupError
 from twisted.internet.task import Clock
 
-from dynamo.kernel.gossip.transport import AGAIN_S, KEPT_S, LOOK_UPS_MAX, NAMES_MAX, Resolver
+from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, LOOK_UPS_MAX, NAMES_MAX, Resolver
 
 
 class NamedClock(Clock):

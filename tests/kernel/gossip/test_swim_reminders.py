@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from dynamo.kernel.gossip.swim.effects import Reminded, ReminderEnded
 from dynamo.kernel.gossip.swim.member import Liveness, Update
 from dynamo.kernel.gossip.swim.messages import Ack, Reminder
-from dynamo.kernel.gossip.swim.standing import Sign, Standing
+from dynamo.kernel.membership.peer_health import Sign, Standing
 from tests.support.swim_machine import Bed, origin, record, sent, told
 
 B = record("b")

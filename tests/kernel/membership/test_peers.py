@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import PeerBroke, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.interfaces import MemberStatus
-from dynamo.kernel.membership.peers import AT_ONCE, REASK_S, RETRY_S, PeerState, PeerTable
+from dynamo.kernel.membership.peer_table import AT_ONCE, REASK_S, RETRY_S, PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout

@@ -1,7 +1,7 @@
 """Stories of changes of the ring, and of hosts. With one copy, b takes over the file from a."""
 
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.layout.trackers import FOLLOW_S
+from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutLearn, LayoutPrepare, LayoutRead
 from dynamo.kernel.wire.peer_messages import Merge, Read
 from tests.mutants.stories.stage import REFUSED, expect, shows

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import index_of, is_first, member_name
-from dynamo.kernel.membership.peers import PeerTable
+from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember

@@ -28,14 +28,14 @@ from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.layout.host_processes import HostMembers
-from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
-from dynamo.kernel.membership.layout.ring_cache import RingCache
-from dynamo.kernel.membership.layout.trackers import (
+from dynamo.kernel.membership.layout.progress import (
     FOLLOW_S,
     LocalProgress,
     TrackerHost,
     UpdateTrackers,
 )
+from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
+from dynamo.kernel.membership.layout.ring_cache import RingCache
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import (
     BIRTH_BITS,

@@ -5,7 +5,7 @@ same bucket states. This node must also know whether the member keeps hints for 
 member over peer HTTP and exchanges bucket states with it. It does so when the member appears, after
 a request to it has failed, and when this node may have missed something.
 
-The outcome is the member's standing (`dynamo.kernel.gossip.swim.standing`). News about a member
+The outcome is the member's standing (`dynamo.kernel.membership.peer_health`). News about a member
 changes only what follows from that member, because in a large cluster there can be news of all at
 once.
 """
@@ -20,10 +20,10 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
-from dynamo.kernel.gossip.swim.standing import Sign, Standing
 from dynamo.kernel.hosts import hosts_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
-from dynamo.kernel.membership.bucket_exchange import fetch_buckets, send_buckets
+from dynamo.kernel.membership.handshake import fetch_buckets, send_buckets
+from dynamo.kernel.membership.peer_health import Sign, Standing
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember

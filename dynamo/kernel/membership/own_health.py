@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.kernel.gossip.swim.effects import Reminded
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.peers import RETRY_S, PeerTable
+from dynamo.kernel.membership.peer_table import RETRY_S, PeerTable
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.text.phrases import spoken_names
