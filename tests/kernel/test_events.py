@@ -8,9 +8,11 @@ from dynamo.kernel import events
 from dynamo.kernel.events import Notice
 from dynamo.kernel.gossip.swim.effects import Event, MemberChanged
 from dynamo.kernel.gossip.swim.member import Liveness, Role
-from dynamo.kernel.membership.member_notices import MemberStory, RingStory
+from dynamo.kernel.membership.member_notices import MemberNotices
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.events.ring_notices import RingNotices
+from dynamo.ops.problems.notices import problem_began, problem_ended
 from dynamo.ops.problems.rules.snapshot import Problem
 from tests.support.swim_machine import record
 
@@ -54,13 +56,13 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
             "The bucket b was deleted with all its files.",
         ),
         (
-            events.problem_began(PAUSED, "n2"),
+            problem_began(PAUSED, "n2"),
             "problem_began",
             "n2",
             "The scrub is paused. It finds nothing.",
         ),
         (
-            events.problem_ended(LOST, "n2", 90.0),
+            problem_ended(LOST, "n2", 90.0),
             "problem_ended",
             "n1",
             "Over after 90 s: Two nodes are down.",
@@ -74,13 +76,13 @@ def test_a_fact_becomes_a_sentence(told: Notice, kind: str, node: str, text: str
 
 def test_problems_have_the_level_of_their_severity() -> None:
     """A node reports to others only what they cannot find themselves."""
-    told = [events.problem_began(problem, "n2") for problem in (PAUSED, LOST)]
+    told = [problem_began(problem, "n2") for problem in (PAUSED, LOST)]
     assert [(each.level, each.own, each.quiet) for each in told] == [
         ("info", True, False),
         ("error", False, False),
     ]
     away = Problem("node_away", "warn", "n3", "n3 is away.", "")
-    assert events.problem_began(away, "n2").quiet, "its death was told already"
+    assert problem_began(away, "n2").quiet, "its death was told already"
 
 
 # Members.
@@ -94,14 +96,14 @@ def change(event: Event, after: Liveness, before: Liveness | None) -> MemberChan
 def test_a_death_and_a_return_are_told() -> None:
     """A suspicion is not, because most members refute it."""
     told: list[Notice] = []
-    story = MemberStory(told.append)
+    notices = MemberNotices(told.append)
     alive, suspect, dead, left = Liveness
-    assert not story.tell_change(change("suspected", suspect, alive), 1.0)
-    assert story.tell_change(change("failed", dead, suspect), 2.0)
-    assert story.tell_change(change("returned", alive, dead), 44.0)
-    assert not story.tell_change(change("cleared", alive, suspect), 45.0)
-    assert story.tell_change(change("left", left, alive), 50.0)
-    assert story.tell_change(change("replaced", alive, left), 60.0)
+    assert not notices.tell_change(change("suspected", suspect, alive), 1.0)
+    assert notices.tell_change(change("failed", dead, suspect), 2.0)
+    assert notices.tell_change(change("returned", alive, dead), 44.0)
+    assert not notices.tell_change(change("cleared", alive, suspect), 45.0)
+    assert notices.tell_change(change("left", left, alive), 50.0)
+    assert notices.tell_change(change("replaced", alive, left), 60.0)
     assert [(each.kind, each.text) for each in told] == [
         ("died", "n3 is away: it does not answer."),
         ("returned", "n3 is back after 42 s."),
@@ -113,18 +115,18 @@ def test_a_death_and_a_return_are_told() -> None:
 
 def test_members_that_a_node_finds_when_it_starts_are_not_told() -> None:
     told: list[Notice] = []
-    story = MemberStory(told.append)
-    story.tell_change(change("joined", Liveness.ALIVE, None), 1.0)
-    story.tell_change(change("failed", Liveness.DEAD, None), 1.0)
+    notices = MemberNotices(told.append)
+    notices.tell_change(change("joined", Liveness.ALIVE, None), 1.0)
+    notices.tell_change(change("failed", Liveness.DEAD, None), 1.0)
     assert told == []
-    story.tell_change(change("returned", Liveness.ALIVE, Liveness.DEAD), 4.0)
+    notices.tell_change(change("returned", Liveness.ALIVE, Liveness.DEAD), 4.0)
     assert [each.text for each in told] == ["n3 is back after 3.0 s."]
 
 
 def test_a_member_that_leaves_for_good_is_told_with_the_ring() -> None:
     told: list[Notice] = []
     gone = record("n3", liveness=Liveness.LEFT, role=Role.LEAVING)
-    assert not MemberStory(told.append).tell_change(
+    assert not MemberNotices(told.append).tell_change(
         MemberChanged("left", gone, record("n3"), ""), 1.0
     )
 
@@ -142,14 +144,14 @@ class Follower:
     def __init__(self, layout: Layout = NONE) -> None:
         self.told: list[Notice] = []
         self.layout, self.now, self.dead = layout, 0.0, ("n9",)
-        self.story = RingStory(self.told.append, layout)
+        self.notices = RingNotices(self.told.append, layout)
 
     def follow(self, layout: Layout | None, seconds: float = 0.0) -> None:
         assert layout is not None
         self.layout, self.now = layout, self.now + seconds
         second = Ring(layout.second_members, 64, 3) if layout.second_members else None
         rings = Ring(layout.members, 64, 3), second
-        self.story.follow(layout, self.now, rings, GB, self.dead)
+        self.notices.follow(layout, self.now, rings, GB, self.dead)
 
     def change(self, to: Ring, seconds: float) -> None:
         self.follow(self.layout.change(to.members))

@@ -64,7 +64,7 @@ MUTANTS = (
                 "dynamo.kernel.membership.membership:Membership.member_changed",
                 "    self.layouts.check_soon()\n",
                 "    self.layouts.check_soon()\n"
-                "    is_there = self.layouts.trackers.is_running\n"
+                "    is_there = self.layouts.progress.is_running\n"
                 "    there = [m for m in self.ring.members if is_there(m.name)]\n"
                 "    self.ring = Ring(there, self.ring.partitions, self.ring.copies)\n"
                 "    self.revision += 1\n",

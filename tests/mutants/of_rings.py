@@ -8,7 +8,7 @@ LAYOUTS = "dynamo.kernel.membership.layout.service:LayoutService"
 TRANSFER = "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer"
 
 UNTAKEN = Edit(
-    "dynamo.kernel.membership.layout.progress:UpdateTrackers.can_advance",
+    "dynamo.kernel.membership.layout.progress:LayoutProgress.can_advance",
     "return not self._untaken(layout)",
     "return True",
 )
@@ -20,7 +20,7 @@ UNFENCED = Edit(
 """An old owner shows its trees to a new one at once."""
 
 FORGOTTEN = Edit(
-    "dynamo.kernel.membership.layout.progress:UpdateTrackers.can_advance",
+    "dynamo.kernel.membership.layout.progress:LayoutProgress.can_advance",
     " or self.left_behind(layout)",
     "",
 )
@@ -115,7 +115,7 @@ MUTANTS = (
                 "if False:",
             ),
             Edit(
-                "dynamo.kernel.membership.layout.progress:UpdateTrackers.lagging_members",
+                "dynamo.kernel.membership.layout.progress:LayoutProgress.lagging_members",
                 "return [",
                 "return [] and [",
             ),

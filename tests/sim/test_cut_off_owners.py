@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import QuorumNotMet, Refused
-from dynamo.kernel.membership.layout.progress import UpdateTrackers
+from dynamo.kernel.membership.layout.progress import LayoutProgress
 from tests.support.simulated import finish, make_bucket, put, read, start_world
 
 
@@ -32,9 +32,9 @@ class Divided:
         self.world.run_for(5.0)
 
     @property
-    def trackers(self) -> UpdateTrackers:
-        trackers: UpdateTrackers = self.world.node(self.here).view.layouts.trackers
-        return trackers
+    def progress(self) -> LayoutProgress:
+        progress: LayoutProgress = self.world.node(self.here).view.layouts.progress
+        return progress
 
     @property
     def stage(self) -> str:
@@ -53,7 +53,7 @@ class Divided:
     def cut_off(self) -> None:
         """Cut the links between both sides, and wait until they hold each other dead."""
         self._cut(True)
-        self.wait(lambda: not any(self.trackers.is_running(name) for name in self.sides[0]))
+        self.wait(lambda: not any(self.progress.is_running(name) for name in self.sides[0]))
 
     def heal(self) -> None:
         self._cut(False)

@@ -52,8 +52,8 @@ class Switching:
         self.cut_off(False)
         view = self.world.node(self.late).view
         self.wait(lambda: self.view.is_healthy(self.late) and not view.hint_holders())
-        voters = [self.world.node(name).view.layouts.trackers for name in self.others]
-        self.wait(lambda: all(trackers.is_running(self.late) for trackers in voters))
+        voters = [self.world.node(name).view.layouts.progress for name in self.others]
+        self.wait(lambda: all(progress.is_running(self.late) for progress in voters))
 
     @property
     def view(self) -> Any:

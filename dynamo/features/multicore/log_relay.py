@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 from twisted.logger import LogLevel
 
-from dynamo.kernel.membership.member_notices import without_measures
+from dynamo.ops.events.repeats import without_measures
 
 REPEATED_S = 30.0
 """Seconds for which a line is left out if another process has logged the same."""

@@ -82,7 +82,7 @@ class OwnProcesses(Processes):
     def _others(self) -> dict[str, Replica]:
         """Return the other processes that are up."""
         known, host = self._view.peers.by_name.items(), host_of(self.me)
-        return {n: k.replica for n, k in known if host_of(n) == host and k.standing.is_asked}
+        return {n: k.replica for n, k in known if host_of(n) == host and k.health.is_asked}
 
     def _started(self, name: str) -> float:
         info = self._identity.info(name) if name == self.me else self._view.peers.by_name[name].info

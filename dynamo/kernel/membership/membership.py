@@ -9,7 +9,7 @@ hold:
   interrupt it.
 - A new data directory gets an actor that no member has seen under the node's name. So the node
   waits for the answers of all live members first.
-- Each member has one standing, which says whether it may be used
+- Each member has one health, which says whether it may be used
   (`dynamo.kernel.membership.peer_health`).
 - A node that knows that it has missed a change of buckets or keys serves no client until it has
   caught up (`dynamo.kernel.membership.own_health`).
@@ -29,7 +29,6 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.events import Tell, tell_nobody
 from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec, decode_state, encode_state
-from dynamo.kernel.gossip.resolver import TcpFallback
 from dynamo.kernel.gossip.swim.effects import (
     ExchangeState,
     GossipStopped,
@@ -51,12 +50,13 @@ from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.membership.member_notices import MemberStory
-from dynamo.kernel.membership.own_health import REFRESH_S, OwnStanding
-from dynamo.kernel.membership.peer_health import Standing
+from dynamo.kernel.membership.member_notices import MemberNotices
+from dynamo.kernel.membership.own_health import REFRESH_S, OwnHealth
+from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import SOON_S, PeerState, PeerTable, member_status
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
+from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -156,13 +156,13 @@ class Membership:
         self.second_ring: Ring | None = self.layouts.second_ring
         self._actors = ActorAllocator(node_state, about_me, clock, self._actor_chosen, rng)
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
-        self.story = MemberStory(tell, me.name)
+        self.notices = MemberNotices(tell, me.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
         self.tcp_fallback = TcpFallback(
             remote=remote, timeout=timeout, cluster=me.cluster_name, dropped=self.gossip.dropped
         )
         self.peers = self._make_peers(timeout)
-        self.own = OwnStanding(me.name, self.peers, clock, timeout)
+        self.own = OwnHealth(me.name, self.peers, clock, timeout)
         self.processes = HostMembers(placed, processes, self.peers, protocol, clock)
 
     def _make_peers(self, timeout: float) -> PeerTable:
@@ -233,7 +233,7 @@ class Membership:
 
     @property
     def revision(self) -> int:
-        return self.peers.standings_changed
+        return self.peers.health_revision
 
     @property
     def joined(self) -> bool:
@@ -277,10 +277,10 @@ class Membership:
 
     def is_healthy(self, name: str) -> bool:
         known = self.peers.by_name.get(name)
-        return name == self.name if known is None else known.standing is Standing.READY
+        return name == self.name if known is None else known.health is PeerHealth.READY
 
     def is_doubtful(self, name: str) -> bool:
-        return self.peers.standing(name) in (Standing.GREETING, Standing.DOUBTED)
+        return self.peers.health(name) in (PeerHealth.GREETING, PeerHealth.DOUBTED)
 
     def replica(self, name: str) -> Replica:
         if name == self.name:
@@ -328,7 +328,7 @@ class Membership:
     def remind(self, name: str) -> Deferred[None]:
         # A member that has just appeared most likely gets the change in a moment.
         is_older = self.protocol.version_of(name) <= RESERVED_DOTS
-        is_deaf = is_older and self.peers.standing(name) is not Standing.GREETING
+        is_deaf = is_older and self.peers.health(name) is not PeerHealth.GREETING
         return self.gossip.remind(name, is_deaf=is_deaf)
 
     def watch_members(self, changed: Callable[[str, Word], None]) -> None:
@@ -356,7 +356,7 @@ class Membership:
     async def _ask(self, names: Sequence[str], seconds: float) -> None:
         """Ask these members for their state if they are up, and wait so long for the answers."""
         known = [self.peers.by_name[name] for name in names]
-        asked = [self.peers.handshake(peer) for peer in known if peer.standing.is_asked]
+        asked = [self.peers.handshake(peer) for peer in known if peer.health.is_asked]
         both = DeferredList(asked, consumeErrors=True)
         await both.addTimeout(seconds, self._clock, lambda result, seconds: None)
 
@@ -407,7 +407,7 @@ class Membership:
         member = effect.member
         happened = MemberEvent(self._wall_clock(), member.name, effect.event, effect.cause)
         self.events.append(happened)
-        if not self.story.tell_change(effect, self._clock.seconds()):
+        if not self.notices.tell_change(effect, self._clock.seconds()):
             processes = self.layout.members_of(host_of(member.name))
             happened.write(self.name, is_one_of_several=len(processes) > 1)
         if effect.event == "reaped":
@@ -473,7 +473,7 @@ class Membership:
     def _after_exchange(self, remote: State) -> State:
         """Use a full exchange to look for bucket states that this node missed."""
         known = self.peers.by_name.get(remote.origin.name)
-        if known is not None and known.standing.is_greeted:
+        if known is not None and known.health.is_greeted:
             self.peers.handshake(known)
         return remote
 
@@ -481,7 +481,7 @@ class Membership:
         """Tell all watchers the liveness of a member."""
         known = self.peers.by_name.get(name)
         if known is not None:
-            is_cut = known.standing is Standing.UNREACHABLE
+            is_cut = known.health is PeerHealth.UNREACHABLE
             for watcher in self._watchers:
                 watcher(name, "dead" if is_cut else known.member.liveness.word)  # type: ignore[arg-type]
 
@@ -540,7 +540,7 @@ class Membership:
         return "its disk is full or fails" if is_stuck else ""
 
     def ask_again(self, name: str) -> None:
-        if self.peers.standing(name) is Standing.READY:
+        if self.peers.health(name) is PeerHealth.READY:
             self.peers.handshake(self.peers.by_name[name])
 
     def is_reached(self) -> bool:

@@ -1,4 +1,4 @@
-"""The standing of this node with the others, as their reminders tell it.
+"""The health of this node in the eyes of the others, as their reminders tell it.
 
 A reminder says that the others have changed a bucket or a key without this node, or that they
 cannot reach its TCP port (`dynamo.kernel.gossip.swim.reminders`). The node then asks them what it
@@ -23,7 +23,7 @@ REFRESH_S = 1.0
 
 
 @attrs.define(eq=False)
-class OwnStanding:
+class OwnHealth:
     """This node as the others see it. `timeout` is the limit for one question, in seconds."""
 
     name: str

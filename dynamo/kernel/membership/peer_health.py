@@ -1,7 +1,7 @@
 """The answer to the question whether this node may use a member for work.
 
 Gossip only tells that a process is up. Work goes over TCP, and needs a member that knows the same
-buckets and keys. So each member has one *standing*, which follows from gossip, from requests and
+buckets and keys. So each member has one `PeerHealth`, which follows from gossip, from requests and
 from handshakes. `TRANSITIONS` lists every way in which it changes.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import Enum, auto
 
 
-class Standing(Enum):
+class PeerHealth(Enum):
     """The way in which this node treats a member."""
 
     AWAY = auto()
@@ -27,15 +27,15 @@ class Standing(Enum):
     @property
     def is_asked(self) -> bool:
         """True if requests go to the member, and work may wait for it."""
-        return self not in (Standing.AWAY, Standing.UNREACHABLE)
+        return self not in (PeerHealth.AWAY, PeerHealth.UNREACHABLE)
 
     @property
     def is_greeted(self) -> bool:
         """True if a handshake has succeeded since the member was last given up."""
-        return self in (Standing.READY, Standing.DOUBTED)
+        return self in (PeerHealth.READY, PeerHealth.DOUBTED)
 
-    def after(self, sign: Sign) -> Standing:
-        """Return the standing that follows from news about the member."""
+    def after(self, sign: Sign) -> PeerHealth:
+        """Return the health that follows from news about the member."""
         return TRANSITIONS[sign].get(self, self)
 
 
@@ -58,15 +58,15 @@ class Sign(Enum):
     """It has answered no handshake for some seconds."""
 
 
-_UP = (Standing.GREETING, Standing.READY, Standing.DOUBTED, Standing.UNREACHABLE)
+_UP = (PeerHealth.GREETING, PeerHealth.READY, PeerHealth.DOUBTED, PeerHealth.UNREACHABLE)
 
-TRANSITIONS: dict[Sign, dict[Standing, Standing]] = {
-    Sign.APPEARED: dict.fromkeys(Standing, Standing.GREETING),
-    Sign.WENT: dict.fromkeys(Standing, Standing.AWAY),
-    Sign.FAILED: {Standing.READY: Standing.DOUBTED},
-    Sign.ANSWERED: {Standing.UNREACHABLE: Standing.GREETING},
-    Sign.GREETED: {Standing.GREETING: Standing.DOUBTED},
-    Sign.CLEARED: {Standing.DOUBTED: Standing.READY},
-    Sign.STAYED_SILENT: dict.fromkeys(_UP, Standing.UNREACHABLE),
+TRANSITIONS: dict[Sign, dict[PeerHealth, PeerHealth]] = {
+    Sign.APPEARED: dict.fromkeys(PeerHealth, PeerHealth.GREETING),
+    Sign.WENT: dict.fromkeys(PeerHealth, PeerHealth.AWAY),
+    Sign.FAILED: {PeerHealth.READY: PeerHealth.DOUBTED},
+    Sign.ANSWERED: {PeerHealth.UNREACHABLE: PeerHealth.GREETING},
+    Sign.GREETED: {PeerHealth.GREETING: PeerHealth.DOUBTED},
+    Sign.CLEARED: {PeerHealth.DOUBTED: PeerHealth.READY},
+    Sign.STAYED_SILENT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
 }
-"""For each sign, the standings that it changes, and into what."""
+"""For each sign, the states that it changes, and into what."""

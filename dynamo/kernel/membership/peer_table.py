@@ -5,7 +5,7 @@ same bucket states. This node must also know whether the member keeps hints for 
 member over peer HTTP and exchanges bucket states with it. It does so when the member appears, after
 a request to it has failed, and when this node may have missed something.
 
-The outcome is the member's standing (`dynamo.kernel.membership.peer_health`). News about a member
+The outcome is the member's health (`dynamo.kernel.membership.peer_health`). News about a member
 changes only what follows from that member, because in a large cluster there can be news of all at
 once.
 """
@@ -23,7 +23,7 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.hosts import hosts_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
 from dynamo.kernel.membership.handshake import fetch_buckets, send_buckets
-from dynamo.kernel.membership.peer_health import Sign, Standing
+from dynamo.kernel.membership.peer_health import PeerHealth, Sign
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
@@ -44,7 +44,7 @@ UNREACHABLE_AFTER = 3
 """A member is unreachable when it has been silent over TCP for so many times the limit of one
 question."""
 TROUBLE_S = 5.0
-"""Seconds until a member is asked again that is hindered, or whose bucket states the disk of this
+"""Seconds until a member is asked again that is blocked, or whose bucket states the disk of this
 node has refused."""
 AT_ONCE = 64
 """Number of handshakes that may run at the same time. Each one takes a connection, and a node that
@@ -62,7 +62,7 @@ class PeerState:
     replica: Peer
     info: NodeInfo | None = None
     """The last answer of the member about itself, or None."""
-    standing: Standing = Standing.AWAY
+    health: PeerHealth = PeerHealth.AWAY
     """Whether this node may use the member. Only `PeerTable` changes it."""
     failing_since: float | None = None
     """Time since which the member has answered nothing over TCP, or None."""
@@ -105,7 +105,7 @@ class PeerState:
     @property
     def blocker(self) -> str:
         """The reason why a member that is up cannot follow a change of the ring, or ""."""
-        if self.standing is Standing.UNREACHABLE:
+        if self.health is PeerHealth.UNREACHABLE:
             return f"TCP connections to its port {self.member.address} fail"
         return self.info.moved.blocker if self.info is not None and self.is_running else ""
 
@@ -129,7 +129,7 @@ class PeerState:
 
     def can_join(self, layout: Layout) -> bool:
         """Return True if the member has an actor, and uses exactly this layout."""
-        is_named = self.standing.is_greeted and not self.lacks_actor
+        is_named = self.health.is_greeted and not self.lacks_actor
         return is_named and self.member.layout == layout.version
 
 
@@ -175,8 +175,8 @@ class PeerTable:
         self.by_name: dict[str, PeerState] = {}
         self.revision = 0
         """Number of times that there was news about any member."""
-        self.standings_changed = 0
-        """Number of times that a standing or the layout has changed."""
+        self.health_revision = 0
+        """Number of times that a health or the layout has changed."""
         self._layout = NONE
         self._holders: set[str] = set()
         """Names of the members that hold hints for this node, or may hold some."""
@@ -204,11 +204,11 @@ class PeerTable:
         self._revise(known)
         if not member.is_running:
             self.unmet.discard(member.name)
-            if known.standing.is_greeted:
+            if known.health.is_greeted:
                 known.stopped_without_hints = _stops(known) and member.name not in self._holders
             self._apply(known, Sign.WENT)
             return known
-        if appeared or known.standing is Standing.AWAY:
+        if appeared or known.health is PeerHealth.AWAY:
             known.appeared += 1
             known.doubted_until, known.failing_since = 0.0, None
             self.unmet.add(member.name)
@@ -217,27 +217,27 @@ class PeerTable:
             self._apply(known, Sign.FAILED)
         self._note_hints(known)
         # A suspect that was greeted is asked again when it has refuted.
-        is_cleared = known.standing is Standing.DOUBTED and member.liveness is Liveness.ALIVE
-        if is_cleared or not known.standing.is_greeted or known.lacks_actor:
+        is_cleared = known.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
+        if is_cleared or not known.health.is_greeted or known.lacks_actor:
             self.handshake(known)
         return known
 
-    def standing(self, name: str) -> Standing:
+    def health(self, name: str) -> PeerHealth:
         """Return whether this node may use another member."""
         known = self.by_name.get(name)
-        return Standing.AWAY if known is None else known.standing
+        return PeerHealth.AWAY if known is None else known.health
 
     def note_failure(self, known: PeerState) -> None:
         """Rely on a member no longer, because a request to it has failed."""
         known.doubted_until = self._clock.seconds() + DOUBT_S
-        if known.standing is Standing.READY:
+        if known.health is PeerHealth.READY:
             self._apply(known, Sign.FAILED)
             self._ask_later(known, DOUBT_S)
 
     def use_layout(self, layout: Layout) -> None:
         """Take over a new layout, by which other members may hold hints for this node."""
         self._layout = layout
-        self.standings_changed += 1
+        self.health_revision += 1
         for known in self.by_name.values():
             self._note_hints(known)
 
@@ -249,18 +249,18 @@ class PeerTable:
         return self._sorted_holders
 
     def _apply(self, known: PeerState, *signs: Sign) -> None:
-        """Change the standing of a member by these signs."""
-        before = known.standing
+        """Change the health of a member by these signs."""
+        before = known.health
         for each in signs:
-            known.standing = known.standing.after(each)
+            known.health = known.health.after(each)
         self._note_hints(known)
-        if known.standing is before:
+        if known.health is before:
             return
-        self.standings_changed += 1
-        if Standing.UNREACHABLE in (before, known.standing):
+        self.health_revision += 1
+        if PeerHealth.UNREACHABLE in (before, known.health):
             self._revise(known)
         # A member that stops still answers what it has received.
-        if before.is_asked and not known.standing.is_asked and not _stops(known):
+        if before.is_asked and not known.health.is_asked and not _stops(known):
             self._clock.callLater(0, known.replica.give_up)
 
     def _note_hints(self, known: PeerState) -> None:
@@ -289,7 +289,7 @@ class PeerTable:
         """
         for known in self.by_name.values():
             known.missed += 1
-            if known.standing.is_asked:
+            if known.health.is_asked:
                 self.unmet.add(known.member.name)
                 self.handshake(known)
 
@@ -301,7 +301,7 @@ class PeerTable:
         self._holders.discard(name)
         self._sorted_holders = None
         self.revision += 1
-        self.standings_changed += 1
+        self.health_revision += 1
 
     def record(self, name: str) -> MemberRecord | None:
         """Return the member's record, as gossip knows it, or None."""
@@ -319,19 +319,19 @@ class PeerTable:
         stays unreachable counts as away, provided that at least as many have told what they know.
         """
         running = [known for known in self.by_name.values() if known.is_running]
-        asked = [known for known in running if known.standing.is_asked]
+        asked = [known for known in running if known.health.is_asked]
         if any(known.info is None or known.problem for known in asked):
             return False
         if 2 * len(_hosts(asked)) < len(_hosts(running)):
             return False
         best = max((known.info.layout for known in asked if known.info), default=-1)
         return all(
-            best >= min(known.member.layout, 1) for known in running if not known.standing.is_asked
+            best >= min(known.member.layout, 1) for known in running if not known.health.is_asked
         )
 
     def unreachable(self) -> list[PeerState]:
         """Return the members that are up, and whose TCP port does not answer."""
-        return [k for k in self.by_name.values() if k.standing is Standing.UNREACHABLE]
+        return [k for k in self.by_name.values() if k.health is PeerHealth.UNREACHABLE]
 
     def suspected(self) -> list[str]:
         """Return the names of the members that are suspect now."""
@@ -384,9 +384,9 @@ class PeerTable:
         found = [me]
         for known in self.by_name.values():
             member, said = known.member, known.info
-            if known.standing.is_asked and member.layout and not is_first(member.name):
+            if known.health.is_asked and member.layout and not is_first(member.name):
                 return []
-            if not known.standing.is_asked or not is_first(member.name):
+            if not known.health.is_asked or not is_first(member.name):
                 continue
             if said is None or not said.actor or known.problem or said.layout:
                 return []
@@ -400,7 +400,7 @@ class PeerTable:
         return [
             name
             for name, known in self.by_name.items()
-            if known.member.layout and not known.standing.is_asked
+            if known.member.layout and not known.health.is_asked
         ]
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
@@ -412,7 +412,7 @@ class PeerTable:
         return {
             RingMember(member.name, member.zone, member.weight): known.can_join(layout)
             for known in self.by_name.values()
-            if known.standing.is_asked
+            if known.health.is_asked
             and (member := known.member).role is Role.JOINING
             and is_first(member.name)
             and not known.problem
@@ -444,7 +444,7 @@ class PeerTable:
                 name = known.member.name
                 since = round(now - heard[name], 3) if name in heard else None
                 member = known.member
-                if known.standing is Standing.UNREACHABLE:  # To people it "does not answer".
+                if known.health is PeerHealth.UNREACHABLE:  # To people it "does not answer".
                     member = member.with_liveness(Liveness.SUSPECT)
                 found.append(member_status(member, known.info, since, layout))
         return found
@@ -462,9 +462,9 @@ class PeerTable:
         its start it may gossip for seconds before its host name leads to it, and reads that waited
         for it would fail.
         """
-        is_unknown = not (known.standing.is_greeted or known.stopped_without_hints)
+        is_unknown = not (known.health.is_greeted or known.stopped_without_hints)
         return (
-            known.standing.is_asked
+            known.health.is_asked
             and self._layout.knows(known.member.name)
             and (
                 (is_unknown and known.member.role is not Role.JOINING)
@@ -500,7 +500,7 @@ class PeerTable:
 
     async def _shake_hands(self, known: PeerState) -> None:
         name, appeared, missed = known.member.name, known.appeared, known.missed
-        again, before = None, known.standing
+        again, before = None, known.health
         try:
             hello = await self._hello(known)
             await self._learn(known.replica, hello)
@@ -515,7 +515,7 @@ class PeerTable:
             known.info, known.silent, known.failure = hello, False, ""
             self._revise(known)
             if known.appeared == appeared:
-                before = known.standing
+                before = known.health
                 again = self._greeted(known, hello)
         except DynamoError as error:
             log.debug("The handshake with {name} failed: {why}", name=name, why=error)
@@ -531,14 +531,14 @@ class PeerTable:
             # If the member came back during the handshake, that is repeated too.
             is_current = known.asked and known.appeared == appeared
             # At a new address the member has to be asked anew, by another conversation.
-            if self.by_name.get(name) is known and (is_current or not known.standing.is_asked):
+            if self.by_name.get(name) is known and (is_current or not known.health.is_asked):
                 self.unmet.discard(name)
             again = again if is_current or not known.is_running else 0.0
             self._note_hints(known)
         self._changed(known)
-        if known.standing is not before and (
-            known.standing is Standing.UNREACHABLE
-            or (known.standing.is_greeted and not before.is_greeted)
+        if known.health is not before and (
+            known.health is PeerHealth.UNREACHABLE
+            or (known.health.is_greeted and not before.is_greeted)
         ):
             self._settled(name)
         if again is not None:
@@ -574,7 +574,7 @@ class PeerTable:
             return  # The process may be gone, which is for gossip to decide.
         if now - known.failing_since >= UNREACHABLE_AFTER * self._timeout:
             self._apply(known, Sign.STAYED_SILENT)
-        if not known.standing.is_greeted:
+        if not known.health.is_greeted:
             self._complain(known.member.name)
 
     def _greeted(self, known: PeerState, hello: NodeInfo) -> float | None:

@@ -1,7 +1,7 @@
 """Keeps a new owner from copying a partition while older writes can still arrive in it.
 
 A write under the layout before a change reaches only the present owners. A new owner begins to copy
-when all members that it waits for use the new layout. But it does not wait for one that is hindered
+when all members that it waits for use the new layout. But it does not wait for one that is blocked
 or seems to be dead, and such a member may still write. So each source looks for itself: it shows
 its trees only when it refuses such writes, and has stored those that it took before.
 """
@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 
 PATIENCE_S = 3.0
 """Seconds for which the request of a new owner waits. Members learn at different moments that
-another one is hindered."""
+another one is blocked."""
 
 LOOK_S = 0.05
 

@@ -14,15 +14,16 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from dynamo.kernel.events import Notice, NoticeReport
+from dynamo.kernel.events import TOGETHER_S, Notice, NoticeReport
 from dynamo.kernel.hosts import index_of
-from dynamo.kernel.membership.member_notices import TOGETHER_S, Repeats, RingStory
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.events.events_api import NoticeJson
+from dynamo.ops.events.repeats import Repeats
+from dynamo.ops.events.ring_notices import RingNotices
 from dynamo.rest.object_response import timestamp
 
 REPORTS_MAX = 10
@@ -99,18 +100,18 @@ def follow_ring(
 
     `seconds()` is a monotonic clock. `size()` returns the bytes of all files on this node.
     """
-    story = RingStory(journal.tell, view.layout)
+    notices = RingNotices(journal.tell, view.layout)
 
     journal.me, journal.has_processes = view.name, _has_processes(view)
 
     def changed() -> None:
-        if view.layout is story.layout:
+        if view.layout is notices.layout:
             return
         journal.has_processes = _has_processes(view)
         ring, me = view.ring, view.name
         owned = ring.partitions_owned(me) if ring.has_member(me) else 0
         dead = [m.name for m in host_statuses(view.members()) if m.liveness in ("dead", "left")]
-        story.follow(
+        notices.follow(
             view.layout, seconds(), (ring, view.second_ring), size() / owned if owned else 0.0, dead
         )
 

@@ -20,7 +20,7 @@ from dynamo.config import Config
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.kernel.assembly.background_tasks import BackgroundTasks
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.events import Tell, problem_began, problem_ended
+from dynamo.kernel.events import Tell
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import by_host, host_of, spoken_process
 from dynamo.kernel.interfaces import RingChangeStatus
@@ -33,6 +33,7 @@ from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.log import make_logger, write_error
 from dynamo.ops.background_api import adopt_pauses
 from dynamo.ops.metrics.gauges import look_at_members, transfer_gauges
+from dynamo.ops.problems.notices import problem_began, problem_ended
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.snapshot import (
@@ -179,7 +180,7 @@ class SelfCheck:
             return []
         known = view.peers.by_name
         others = (name for name in view.ring.members_of(host_of(view.name)) if name != view.name)
-        absent = [n for n in others if n not in known or not known[n].standing.is_greeted]
+        absent = [n for n in others if n not in known or not known[n].health.is_greeted]
         self._was_whole = not absent
         return absent
 
@@ -319,7 +320,7 @@ class SelfCheck:
         layout = self.view.layout
         keeps = {hello.name: hello.hints for hello in self.view.peers.infos()}
         keeps[self.view.name] = self.identity.records.hints.counts
-        blocked, died = self.view.members_without_udp(), self.view.story.died
+        blocked, died = self.view.members_without_udp(), self.view.notices.died
         for name, known in sorted(self.view.peers.by_name.items()):
             if known.is_running or not layout.knows(name):
                 self._away.pop(name, None)

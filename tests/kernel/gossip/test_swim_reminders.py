@@ -1,4 +1,4 @@
-"""Reminders for members that have missed a change, and the standing of a member."""
+"""Reminders for members that have missed a change, and the health of a member."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from dynamo.kernel.gossip.swim.effects import Reminded, ReminderEnded
 from dynamo.kernel.gossip.swim.member import Liveness, Update
 from dynamo.kernel.gossip.swim.messages import Ack, Reminder
-from dynamo.kernel.membership.peer_health import Sign, Standing
+from dynamo.kernel.membership.peer_health import PeerHealth, Sign
 from tests.support.swim_machine import Bed, origin, record, sent, told
 
 B = record("b")
@@ -50,9 +50,9 @@ def test_a_node_begins_to_catch_up_before_it_answers_a_reminder() -> None:
 
 @given(st.lists(st.sampled_from(Sign)))
 def test_a_member_that_was_given_up_is_relied_on_only_after_a_handshake(signs: list[Sign]) -> None:
-    standing, is_greeted = Standing.AWAY, False
+    health, is_greeted = PeerHealth.AWAY, False
     for sign in signs:
-        standing = standing.after(sign)
+        health = health.after(sign)
         is_lost = sign in (Sign.APPEARED, Sign.WENT, Sign.STAYED_SILENT)
         is_greeted = sign is Sign.GREETED or (is_greeted and not is_lost)
-        assert is_greeted or standing is not Standing.READY
+        assert is_greeted or health is not PeerHealth.READY

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from itertools import islice
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -16,7 +17,7 @@ from twisted.logger import LogEvent, formatEvent
 
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
-from dynamo.kernel.membership.layout.progress import FOLLOW_S, LocalProgress, UpdateTrackers
+from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress
 from dynamo.kernel.membership.peer_table import DOUBT_S, PeerTable
 from dynamo.kernel.ring.layout.layout import FOLLOWING, Layout, without
 from dynamo.kernel.ring.layout.paxos import AcceptorState
@@ -162,11 +163,12 @@ class Told:
         self.asked_again.append(name)
 
 
-def followers(told: Told, layout: Layout) -> UpdateTrackers:
+def followers(told: Told, layout: Layout) -> LayoutProgress:
     ring, second_ring = Ring(layout.members, 32, 3), Ring(layout.second_members, 32, 3)
-    return UpdateTrackers(
-        "n1", told, lambda: LocalProgress(layout.version, layout.version, ring, second_ring)
+    mine = SimpleNamespace(
+        acked_version=layout.version, synced=layout.version, ring=ring, second_ring=second_ring
     )
+    return LayoutProgress("n1", told, mine)
 
 
 def test_the_member_that_delays_a_layout_is_checked_first() -> None:

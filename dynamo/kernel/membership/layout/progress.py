@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from shlex import quote
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.hosts import belongs_to, by_host
@@ -26,7 +26,7 @@ PATIENCE_S = 5.0
 """Seconds for which a change must wait for the same reason before the reason is logged."""
 
 FOLLOW_S = 3.0
-"""Seconds for which each layout waits even for a member that is hindered. It may still learn the
+"""Seconds for which each layout waits even for a member that is blocked. It may still learn the
 layout and end its older requests."""
 
 ASK_S = 2.0
@@ -35,21 +35,17 @@ ASK_S = 2.0
 log = make_logger()
 
 
-class LocalProgress(NamedTuple):
-    """This node's own progress."""
+class OwnProgress(Protocol):
+    """This node's own progress. `LayoutService` has it, and explains the fields."""
 
-    acked_layout: int
-    """The layout version that all requests of this node use."""
-    synced_layout: int
-    """The latest version for which this node holds all the data it has to hold."""
+    acked_version: int
+    synced: int
     ring: Ring
-    """The ring that reads use."""
     second_ring: Ring | None
-    """The second ring of the present layout, or None."""
 
 
-class TrackerHost(Protocol):
-    """The knowledge about members and buckets that the trackers need."""
+class ProgressHost(Protocol):
+    """The knowledge about members and buckets that `LayoutProgress` needs."""
 
     def record(self, name: str) -> MemberRecord | None:
         """Return the record of another member as gossip knows it, or None."""
@@ -65,10 +61,10 @@ class TrackerHost(Protocol):
         """Ask a member how it is, so that `blocker` is up to date."""
 
 
-class UpdateTrackers:
-    """The progress of all members. `mine()` returns that of this node, whose name is `me`."""
+class LayoutProgress:
+    """The progress of all members. `mine` is that of this node, whose name is `me`."""
 
-    def __init__(self, me: str, known: TrackerHost, mine: Callable[[], LocalProgress]) -> None:
+    def __init__(self, me: str, known: ProgressHost, mine: OwnProgress) -> None:
         self._me = me
         self._known = known
         self._mine = mine
@@ -105,14 +101,14 @@ class UpdateTrackers:
     def acked_layout(self, name: str) -> int:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
         if name == self._me:
-            return self._mine().acked_layout
+            return self._mine.acked_version
         record = self._known.record(name)
         return record.layout if record is not None else 0
 
     def synced_layout(self, name: str) -> int:
         """Return the latest layout version for which a member holds all the data it has to hold."""
         if name == self._me:
-            return self._mine().synced_layout
+            return self._mine.synced
         record = self._known.record(name)
         return record.synced if record is not None else 0
 
@@ -164,7 +160,7 @@ class UpdateTrackers:
         return waits and any(belongs_to(name, gone) for name in self.left_behind(layout))
 
     def missing_members(self, layout: Layout) -> list[str]:
-        """Return the members that are down or hindered, and without which a change cannot go on."""
+        """Return the members that are down or blocked, and without which a change cannot go on."""
         return sorted({name for names in self._missing(layout).values() for name in names})
 
     def waits_for(self, layout: Layout) -> list[str]:
@@ -240,7 +236,7 @@ class UpdateTrackers:
         A member may go down before it learns that reads have switched. So the old ring stays until
         enough of its owners have said that they use the new one.
         """
-        mine, going = self._mine(), layout.stage == "going"
+        mine, going = self._mine, layout.stage == "going"
         if layout.stage == "steady" or mine.second_ring is None:
             return ()
         follows = frozenset(
@@ -284,7 +280,7 @@ class UpdateTrackers:
     def _untaken(self, layout: Layout) -> tuple[str, ...]:
         """Return the pending owners of a partition whose data none of them has pulled yet. The
         change waits until one of them is up."""
-        mine = self._mine()
+        mine = self._mine
         if layout.stage != "coming" or mine.second_ring is None:
             return ()
         names, copy_counts = layout.names(), self._known.copy_counts()

@@ -97,8 +97,8 @@ class Proposer:
 class BallotRound:
     """The requests of one ballot, and the answers to them."""
 
-    def __init__(self, ballots: Proposer, proposal: LayoutProposal, base: Layout) -> None:
-        self._ballots = ballots
+    def __init__(self, proposer: Proposer, proposal: LayoutProposal, base: Layout) -> None:
+        self._proposer = proposer
         self._proposal = proposal
         self._base = base
         self._faults: dict[str, str] = {}
@@ -120,7 +120,7 @@ class BallotRound:
         Once `usable()` is true, wait at most `LISTEN_S` seconds longer.
         """
         self._faults.clear()
-        poll = Poll[str, None](self._ballots.clock)
+        poll = Poll[str, None](self._proposer.clock)
 
         def take(reply: PeerReply, name: str) -> None:
             if isinstance(reply, control_messages.LayoutReply):
@@ -130,7 +130,7 @@ class BallotRound:
             return enough() or self.newer is not None
 
         for name in sorted(self._proposal.acceptor_names):
-            poll.ask(name, self._ballots.ask_within_limit(name, op).addCallback(take, name))
+            poll.ask(name, self._proposer.ask_within_limit(name, op).addCallback(take, name))
         await poll.wait(inf, lambda: is_over() or usable())
         await poll.wait(LISTEN_S, is_over)
         for name, error in poll.errors.items():
@@ -160,7 +160,7 @@ class BallotRound:
         # The acceptor has missed a layout, so send it the present one.
         if reply.layout.order < self._base.order:
             self._faults[name] = f"still uses layout {reply.layout.version}"
-            told = self._ballots.ask_within_limit(name, control_messages.LayoutLearn(self._base))
+            told = self._proposer.ask_within_limit(name, control_messages.LayoutLearn(self._base))
             told.addErrback(lambda f: None)
         else:
             self._faults[name] = "cannot vote for it now"

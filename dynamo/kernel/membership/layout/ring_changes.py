@@ -1,7 +1,7 @@
 """The changes of the ring that operators ask for: a host leaves, or a dead one is removed.
 
-A request applies to the member's place in the ring at the time of the request. If others change
-that place first, nothing happens. So a request that arrives late or twice undoes nothing.
+A request applies to the member's role in the ring at the time of the request. If others change
+that role first, nothing happens. So a request that arrives late or twice undoes nothing.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class RingChanges:
 
     async def _take_out(self, kind: Literal["leave", "remove"], name: str, force: bool) -> Layout:
         def make(base: Layout) -> Layout | None:
-            if kind == "remove" and self.layouts.trackers.can_drop_old_ring(base, name):
+            if kind == "remove" and self.layouts.progress.can_drop_old_ring(base, name):
                 if not base.in_ring(name):
                     return base.finish()  # The member was leaving, and only the old ring has it.
                 base = base.without_old_ring()
@@ -95,7 +95,7 @@ class RingChanges:
         return await self.layouts.propose(self._as_it_was(name, make), PATIENCE_S)
 
     def _as_it_was(self, name: str, make: Make) -> Make:
-        """Return `make` with a check that raises `Refused` if the member's place in the ring has
+        """Return `make` with a check that raises `Refused` if the member's role in the ring has
         changed."""
         asked = last = self.layouts.layout
         proposed: Layout | None = None
@@ -104,7 +104,7 @@ class RingChanges:
             nonlocal last, proposed
             if base == proposed:
                 return None  # The change was decided, but the answer was lost.
-            if not _keeps_place(name, last, base):
+            if not _keeps_role(name, last, base):
                 raise Refused(
                     "ring_changed",
                     f"Since this request the ring has changed from layout {asked.version} to "
@@ -128,11 +128,11 @@ def _too_many_leave(name: str, layout: Layout) -> str:
     )
 
 
-def _keeps_place(name: str, before: Layout, after: Layout) -> bool:
-    """Return True if a member certainly has the same place in both layouts and in any between
+def _keeps_role(name: str, before: Layout, after: Layout) -> bool:
+    """Return True if a member certainly has the same role in both layouts and in any between
     them."""
-    places = [
+    roles = [
         (at.in_ring(name), name in {m.name for m in at.next_members}) for at in (before, after)
     ]
     # With more than one step between the layouts, this node cannot know what was in between.
-    return places[0] == places[1] and after.version <= before.version + 1
+    return roles[0] == roles[1] and after.version <= before.version + 1

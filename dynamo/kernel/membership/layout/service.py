@@ -30,9 +30,8 @@ from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import (
     FOLLOW_S,
-    LocalProgress,
-    TrackerHost,
-    UpdateTrackers,
+    LayoutProgress,
+    ProgressHost,
 )
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
@@ -81,7 +80,7 @@ to do."""
 log = make_logger()
 
 
-class LayoutHost(TrackerHost, Protocol):
+class LayoutHost(ProgressHost, Protocol):
     """The knowledge about the members that the layout service needs."""
 
     processes: HostMembers
@@ -149,8 +148,8 @@ class LayoutService:
         self._rng = rng
         self._clock = clock
         self._host = host
-        self.trackers = UpdateTrackers(me.name, host, self._standing)
-        self._ballots = Proposer(me.name, host.replica, clock, self.trackers.is_running)
+        self.progress = LayoutProgress(me.name, host, self)
+        self._proposer = Proposer(me.name, host.replica, clock, self.progress.is_running)
         self.rings = RingCache(none, in_thread)
         self._birth, self._key = rng.getrandbits(BIRTH_BITS), rng.randbytes(32)
         """Random values for a cluster that this node may found: its birth and the key its members
@@ -340,28 +339,25 @@ class LayoutService:
             self.synced, self._synced_for = version, self.layout.second_members
             self.check_soon()
 
-    def _standing(self) -> LocalProgress:
-        return LocalProgress(self.acked_version, self.synced, self.ring, self.second_ring)
-
     def acked_layout(self, name: str) -> int:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
-        return self.trackers.acked_layout(name)
+        return self.progress.acked_layout(name)
 
     def synced_layout(self, name: str) -> int:
         """Return the latest layout version for which a member holds all the data it has to hold."""
-        return self.trackers.synced_layout(name)
+        return self.progress.synced_layout(name)
 
     def is_awaited(self, name: str) -> bool:
         """Return True if a change waits for a member, because it is up and can follow."""
-        return self.trackers.is_awaited(self.layout, name)
+        return self.progress.is_awaited(self.layout, name)
 
     def missing_members(self) -> list[str]:
-        """Return the members that are down or hindered, and without which a change cannot go on."""
-        return self.trackers.missing_members(self.layout)
+        """Return the members that are down or blocked, and without which a change cannot go on."""
+        return self.progress.missing_members(self.layout)
 
     def waits_for(self) -> list[str]:
         """Return sentences that say why the next step of a change is not taken yet."""
-        return self.trackers.waits_for(self.layout)
+        return self.progress.waits_for(self.layout)
 
     async def propose(self, make: Make, patience: float) -> Layout:
         """Get the layout decided that `make` returns for the present one. Return the layout then
@@ -406,9 +402,9 @@ class LayoutService:
             value = in_time(make, base)
             if value is None:
                 return base
-            late = self.trackers.lagging_members(base)
+            late = self.progress.lagging_members(base)
             again = partial(in_time, make_for_vote)
-            decided = None if late else await self._ballots.decide(base, value, again)
+            decided = None if late else await self._proposer.decide(base, value, again)
             if decided is not None:
                 await self.adopt(decided)
                 self._tell(base, decided)
@@ -420,7 +416,7 @@ class LayoutService:
                     raise NotReady(f"{', '.join(late)} must first use {why}. Try again soon.")
                 raise NotReady(
                     "Most members of the ring have to agree to change it, and too few did: "
-                    f"{self._ballots.why}."
+                    f"{self._proposer.why}."
                 )
             tries += 1
             if decided is None:
@@ -452,12 +448,12 @@ class LayoutService:
             return
         self._poked = False
         self._timer = self._clock.callLater(TICK_S, self._tick)
-        self.trackers.follow(self.layout, self._clock.seconds())
+        self.progress.follow(self.layout, self._clock.seconds())
         self.advance_progress()
         if not (is_first(self.me.name) or self._poked) and self._is_at_rest:
             self._timer.reset(REST_S)
         self._host.invite_processes()
-        self.trackers.log_waiting(self.layout, self._clock.seconds())
+        self.progress.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
             self._busy = True
             adopted = Deferred.fromCoroutine(self.adopt(self._own_decision))
@@ -488,7 +484,7 @@ class LayoutService:
             and self._in_flight.has_passed(self._mark)
         ):
             self.acked_version = layout.version
-        if self.min_layout < layout.version and self.trackers.is_acked_by_all(layout):
+        if self.min_layout < layout.version and self.progress.is_acked_by_all(layout):
             self.min_layout = layout.version
         named = self._layout_store.node_state.actor != ""
         role = Role.ACTIVE if named and layout.in_ring(self.me.name) else Role.JOINING
@@ -516,15 +512,15 @@ class LayoutService:
         own = mine if leaving else self._host.processes.own_members(layout)
         if layout.stage != "going" and set(own) != set(mine):
             may = self._may_ask_now(layout) and (layout.knows(me.name) or self._host.is_reached())
-            return (lambda base: self._place(base, layout.version)) if may else None
+            return (lambda base: self._with_own_host(base, layout.version)) if may else None
         if layout.stage == "steady":
             # This node may have forgotten a vote on the next version. If that version repeats the
             # present ring, the node can vote on the one after it as usual.
-            forgot = self._layout_store.forgot_until > layout.version and self.trackers.can_agree(
+            forgot = self._layout_store.forgot_until > layout.version and self.progress.can_agree(
                 layout
             )
             return (lambda base: _renew(base, layout.version)) if forgot else None
-        if not self.trackers.can_advance(layout) or not self._is_my_turn():
+        if not self.progress.can_advance(layout) or not self._is_next_proposer():
             return None
         return lambda base: self._next_step(base, layout.version)
 
@@ -533,11 +529,11 @@ class LayoutService:
 
         A member that was down may be back since the last look.
         """
-        if base.version != version or not self.trackers.can_advance(base):
+        if base.version != version or not self.progress.can_advance(base):
             return None
         return base.switch_reads() if base.stage == "coming" else base.finish()
 
-    def _place(self, base: Layout, version: int) -> Layout | None:
+    def _with_own_host(self, base: Layout, version: int) -> Layout | None:
         """Return the layout that has this host as it is configured, and all others that want to
         join."""
         processes = self._host.processes
@@ -555,15 +551,15 @@ class LayoutService:
         before, so that it can hear of the others. The next ones wait longer, in case the first one
         fails.
         """
-        now, turns = self._clock.seconds(), 0
+        now, rank = self._clock.seconds(), 0
         joiners = {} if layout.knows(self.me.name) else self._host.joiners(layout)
         if joiners:
-            turns = 1 + sum(m.name < self.me.name for m, ready in joiners.items() if ready)
+            rank = 1 + sum(m.name < self.me.name for m, ready in joiners.items() if ready)
         if self._asks_since[0] != layout.version:
             self._asks_since = (layout.version, now)
-        return now >= self._asks_since[1] + min(ASK_S * turns, ASK_MAX_S)
+        return now >= self._asks_since[1] + min(ASK_S * rank, ASK_MAX_S)
 
-    def _is_my_turn(self) -> bool:
+    def _is_next_proposer(self) -> bool:
         """Return True if this node has to take the next step, because no live member before it by
         name did."""
         now, version = self._clock.seconds(), self.layout.version
@@ -578,7 +574,7 @@ class LayoutService:
         """Send the new layout to the live members of both layouts. Those that miss it hear of it
         by gossip."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
-            if self.trackers.is_running(name):
+            if self.progress.is_running(name):
                 told = self._host.replica(name).call(control_messages.LayoutLearn(layout))
                 told.addErrback(lambda f: f.trap(DynamoError) and None)
 

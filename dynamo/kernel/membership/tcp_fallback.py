@@ -1,0 +1,72 @@
+"""The part of gossip that goes over peer HTTP: probes, and full exchanges of state."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
+from dynamo.kernel.gossip.codec import BadDatagram, decode_state, encode_state
+from dynamo.kernel.gossip.swim.effects import ExchangeState
+from dynamo.kernel.gossip.swim.member import MemberRecord
+from dynamo.kernel.gossip.swim.messages import State
+from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.interfaces import Peer
+
+
+@attrs.define(eq=False)
+class TcpFallback:
+    """The questions that gossip asks over peer HTTP, which also work if UDP is blocked."""
+
+    remote: Callable[[str, str], Peer]
+    """Returns a `Peer` for a name and an address."""
+    timeout: float
+    """Limit for one question, in seconds."""
+    cluster: str
+    """Name of this node's cluster."""
+    dropped: Counter[str]
+    """Number of unusable states received, by reason."""
+    refusal: str = ""
+    """The reason why the last member that was asked refuses this node, or "" if it does not."""
+
+    def probe(self, member: MemberRecord) -> Deferred[Outcome]:
+        """Ask the process at a member's address for its name."""
+        return Deferred.fromCoroutine(self._probe(member))
+
+    def exchange(self, effect: ExchangeState, state: State) -> Deferred[State]:
+        """Send a full state. The result fires with the peer's state, or fails with
+        `PeerUnreachable`."""
+        return Deferred.fromCoroutine(self._exchange(effect, state))
+
+    async def _probe(self, member: MemberRecord) -> Outcome:
+        try:
+            hello = await self.remote(member.name, member.address).hello(self.timeout)
+        except PeerUnreachable as error:
+            # If the question could not even be sent, nothing listens at the address.
+            return "failed" if error.sent else "refused"
+        except DynamoError:
+            return "failed"
+        same = (hello.name, hello.cluster_name) == (member.name, self.cluster)
+        return "answered" if same else "other"
+
+    async def _exchange(self, effect: ExchangeState, state: State) -> State:
+        replica = self.remote(effect.name, effect.address)
+        try:
+            body = await replica.exchange_state(encode_state(state), self.timeout)
+        except PeerBroke as error:
+            self.refusal = f"The member at {effect.address} {error.detail}."
+            if not effect.name and not error.detail.startswith("belongs"):
+                self.refusal = (
+                    f"The seed {effect.address} may be a port for clients: a seed must be the "
+                    f"listen.cluster of a member. If it is, that member {error.detail}."
+                )
+            raise
+        self.refusal = ""
+        try:
+            return decode_state(body, self.cluster)
+        except BadDatagram as bad:
+            self.dropped[bad.reason] += 1
+            raise PeerUnreachable(effect.name or effect.address, f"sent {bad.reason}") from None

@@ -1,0 +1,38 @@
+"""Recognizes that several processes of a host tell of one thing."""
+
+from __future__ import annotations
+
+import re
+
+from dynamo.kernel.events import TOGETHER_S, NoticeReport
+from dynamo.kernel.hosts import host_of
+from dynamo.ops.events.event_log import KEPT
+
+_MEASURE = re.compile(r"[\d.,]+ (s|min|hours?|days?|bytes?|[kMGT]B)\b")
+
+
+class Repeats:
+    """Recognizes a notice that another process of the same host has just reported."""
+
+    def __init__(self) -> None:
+        self._told: dict[tuple[str, str], tuple[float, set[str]]] = {}
+        """By host and gist, the time of the first report, and the processes that made one."""
+
+    def is_repeat(self, reporter: str, report: NoticeReport) -> bool:
+        """Note a report of a member. Return True if people know of it already."""
+        if len(self._told) > KEPT:
+            del self._told[next(iter(self._told))]
+        key = host_of(reporter), without_measures(report.text)
+        at, reporters = self._told.get(key, (report.at, {reporter}))
+        # A bucket may be made again through another process, and that is news.
+        is_news = reporter in reporters or report.kind.startswith("bucket_")
+        if is_news or abs(report.at - at) > TOGETHER_S:
+            self._told[key] = report.at, {reporter}
+            return False
+        reporters.add(reporter)
+        return True
+
+
+def without_measures(text: str) -> str:
+    """Return a text without its times and sizes, which each process measures differently."""
+    return _MEASURE.sub("", text)
