@@ -142,7 +142,7 @@ MUTANTS = (
         ("I3", "I6"),
         (
             Edit(
-                "dynamo.kernel.membership.peer_table:PeerTable._shake_hands",
+                "dynamo.kernel.membership.handshake:Handshakes._shake_hands",
                 "differs = hello.buckets != self._buckets.digest()",
                 "differs = False",
             ),

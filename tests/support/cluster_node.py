@@ -348,7 +348,7 @@ class TestNode(Node):
     def build(self, make_cluster: Any = None) -> None:
         super().build(partial(LinkedCluster, self))
         if self.cluster.gossips and self._speaks is not None:
-            self.view.peers._mine = self.describe()
+            self.view.handshakes._mine = self.describe()
         tasks, parts = self.background, self.kernel.replica
         self.hinted_handoff, self.cleanup = tasks.hinted_handoff, tasks.cleanup
         self.disk_recovery, self.transfer = tasks.disk_recovery, tasks.transfer

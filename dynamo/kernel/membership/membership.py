@@ -47,13 +47,14 @@ from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness as Word
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
+from dynamo.kernel.membership.handshake import SOON_S, Handshakes
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.member_notices import MemberNotices
 from dynamo.kernel.membership.own_health import REFRESH_S, OwnHealth
 from dynamo.kernel.membership.peer_health import PeerHealth
-from dynamo.kernel.membership.peer_table import SOON_S, PeerState, PeerTable, member_status
+from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
 from dynamo.kernel.membership.tcp_fallback import TcpFallback
@@ -161,27 +162,12 @@ class Membership:
         self.tcp_fallback = TcpFallback(
             remote=remote, timeout=timeout, cluster=me.cluster_name, dropped=self.gossip.dropped
         )
-        self.peers = self._make_peers(timeout)
-        self.own = OwnHealth(me.name, self.peers, clock, timeout)
-        self.processes = HostMembers(placed, processes, self.peers, protocol, clock)
-
-    def _make_peers(self, timeout: float) -> PeerTable:
-        peers = PeerTable(
-            about_me=self._about_me,
-            protocol=self.protocol,
-            clock=self._clock,
-            buckets=self._buckets,
-            remote=self._dial,
-            timeout=timeout,
-            changed=self._update_readiness,
-            settled=self._tell_watchers,
-            learn=self.layouts.learn,
-            complain=self._complain,
-            learnt=lambda name: self.own.learnt(name, self.layout),
-        )
+        self.peers = peers = PeerTable(me.name, protocol, clock, self)
         peers.use_layout(self.layout)
-        self._pauses.watch(peers.ask_all_again)
-        return peers
+        self.handshakes = Handshakes(me, peers, protocol, buckets, clock, timeout, self)
+        pauses.watch(self.handshakes.ask_all_again)
+        self.own = OwnHealth(me.name, peers, self.handshakes, clock, timeout)
+        self.processes = HostMembers(placed, processes, peers, protocol, clock)
 
     # Start and stop.
 
@@ -198,13 +184,13 @@ class Membership:
             if member.name == self.name or member.has_left:
                 continue
             if member.liveness is Liveness.LEFT:
-                self.peers.update_member(member, appeared=False)
+                self.handshakes.meet(member, appeared=False)
             else:
                 # Assume that these members are up, so that they are asked at once. Gossip corrects
                 # it if not.
-                self.peers.update_member(member.with_liveness(Liveness.ALIVE), appeared=True)
+                self.handshakes.meet(member.with_liveness(Liveness.ALIVE), appeared=True)
         self.gossip.join(list(seeds))
-        self._update_readiness()
+        self.update_readiness()
         self.layouts.start()
         if self.layout.names() == (self.name,):
             self._clock.callLater(SEEDS_S, self._go_on_alone)
@@ -222,7 +208,7 @@ class Membership:
         """Stop the gossip, the layout service and all conversations with peers."""
         self._stopped = True
         self.layouts.stop()
-        self.peers.stop()
+        self.handshakes.stop()
         self.gossip.stop()
 
     # The methods of `ClusterView`, which are documented there.
@@ -287,7 +273,7 @@ class Membership:
             assert self._local is not None, "start() comes first"
             return self._local
         known = self.peers.by_name.get(name)
-        return known.replica if known is not None else self._dial(name, NOWHERE)
+        return known.replica if known is not None else self.dial(name, NOWHERE)
 
     def hint_holders(self) -> tuple[str, ...]:
         return self.peers.hint_holders()
@@ -302,7 +288,7 @@ class Membership:
     async def catch_up(self) -> None:
         began = self._clock.seconds()
         if self.gossip.is_mute and not self.peers.unmet:
-            self.peers.ask_all_again()  # The others may hold this node dead, and tell it nothing.
+            self.handshakes.ask_all_again()  # They may hold this node dead, and tell it nothing.
         while self.peers.unmet and not self._stopped:
             # If the process stands still again, the members get their time anew.
             left = REFRESH_S - min(self._clock.seconds() - began, self._pauses.since_pause())
@@ -321,7 +307,7 @@ class Membership:
             return
         # Only the first failure in a row is news for gossip.
         is_first = known.doubted_until <= self._clock.seconds()
-        self.peers.note_failure(known)
+        self.handshakes.note_failure(known)
         if is_first:
             self.gossip.report_request(name, False)
 
@@ -356,7 +342,7 @@ class Membership:
     async def _ask(self, names: Sequence[str], seconds: float) -> None:
         """Ask these members for their state if they are up, and wait so long for the answers."""
         known = [self.peers.by_name[name] for name in names]
-        asked = [self.peers.handshake(peer) for peer in known if peer.health.is_asked]
+        asked = [self.handshakes.begin(peer) for peer in known if peer.health.is_asked]
         both = DeferredList(asked, consumeErrors=True)
         await both.addTimeout(seconds, self._clock, lambda result, seconds: None)
 
@@ -416,12 +402,12 @@ class Membership:
             return
         was = self.peers.by_name.get(member.name)
         before = was.member.liveness if was is not None else None
-        self.peers.update_member(member, appeared=effect.event in APPEARED)
+        self.handshakes.meet(member, appeared=effect.event in APPEARED)
         self.layouts.layout_heard(member.name, member.layout)
         self.layouts.check_soon()
         self._tell_ring_watchers()
         if before is not member.liveness:
-            self._tell_watchers(member.name)
+            self.tell_watchers(member.name)
 
     def log_notice(self, effect: OperatorNotice) -> None:
         if effect.code == "elsewhere":
@@ -430,7 +416,7 @@ class Membership:
         log_notice(effect)
         if effect.code == "refuted":
             # While others suspected this node, they may have stored hints for it.
-            self.peers.expect_hints_from_all()
+            self.handshakes.expect_hints_from_all()
         if effect.code == "name_contended":
             self._contended = (
                 f"Another live node at {effect.detail} is named {effect.name!r} too. Give each "
@@ -452,9 +438,9 @@ class Membership:
         elif self._stop_announced is not None and not self._stop_announced.called:
             self._stop_announced.callback(None)
 
-    # Reactions to news about the members.
+    # The methods of `Dialer` and `HandshakeHost`, and other reactions to news about members.
 
-    def _dial(self, name: str, address: str) -> Peer:
+    def dial(self, name: str, address: str) -> Peer:
         try:
             return self._remote(name, address)
         except ValueError as error:
@@ -465,7 +451,14 @@ class Membership:
             )
             return self._remote(name, NOWHERE)
 
-    def _complain(self, name: str) -> None:
+    async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
+        if (hello.layout, hello.birth) > self.layout.order:
+            await self.layouts.fetch(replica)
+
+    def caught_up_with(self, name: str) -> None:
+        self.own.learnt(name, self.layout)
+
+    def complain(self, name: str) -> None:
         """Tell a member that its port does not answer, unless the fault is likely to be here."""
         if not self.own.is_shut_in or len(self.peers.by_name) == 1:
             self.gossip.complain(name)
@@ -474,10 +467,10 @@ class Membership:
         """Use a full exchange to look for bucket states that this node missed."""
         known = self.peers.by_name.get(remote.origin.name)
         if known is not None and known.health.is_greeted:
-            self.peers.handshake(known)
+            self.handshakes.begin(known)
         return remote
 
-    def _tell_watchers(self, name: str) -> None:
+    def tell_watchers(self, name: str) -> None:
         """Tell all watchers the liveness of a member."""
         known = self.peers.by_name.get(name)
         if known is not None:
@@ -485,7 +478,7 @@ class Membership:
             for watcher in self._watchers:
                 watcher(name, "dead" if is_cut else known.member.liveness.word)  # type: ignore[arg-type]
 
-    def _update_readiness(self, peer: PeerState | None = None) -> None:
+    def update_readiness(self, peer: PeerState | None = None) -> None:
         """Bring this node closer to serving, after news about `peer`, or about any member if None.
 
         This may choose its actor or start a new actor epoch.
@@ -504,7 +497,7 @@ class Membership:
             all_said = not self._is_alone and self.peers.all_running(lambda k: not k.silent)
             silent = ready and not began and not all_said
             if self.rollback and self.rollback.renew_epoch_if_reset(
-                hellos, self._update_readiness, silent=bool(silent)
+                hellos, self.update_readiness, silent=bool(silent)
             ):
                 return
             if ready:
@@ -523,7 +516,7 @@ class Membership:
 
     def _actor_chosen(self) -> None:
         if not self._stopped:
-            self._update_readiness()
+            self.update_readiness()
 
     # The methods of `LayoutHost`, which the layout service calls.
 
@@ -541,7 +534,7 @@ class Membership:
 
     def ask_again(self, name: str) -> None:
         if self.peers.health(name) is PeerHealth.READY:
-            self.peers.handshake(self.peers.by_name[name])
+            self.handshakes.begin(self.peers.by_name[name])
 
     def is_reached(self) -> bool:
         return self._is_reached

@@ -13,7 +13,8 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.kernel.gossip.swim.effects import Reminded
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.peer_table import RETRY_S, PeerTable
+from dynamo.kernel.membership.handshake import RETRY_S, Handshakes
+from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.text.phrases import spoken_names
@@ -28,6 +29,7 @@ class OwnHealth:
 
     name: str
     peers: PeerTable
+    handshakes: Handshakes
     clock: IReactorTime
     timeout: float
 
@@ -50,7 +52,7 @@ class OwnHealth:
         if self.reminded_at is None:
             self.reminded_at = now
         self._told.clear()
-        self.peers.expect_hints_from_all()
+        self.handshakes.expect_hints_from_all()
 
     def learnt(self, name: str, layout: Layout) -> None:
         """Note that this node knows what a member knew after the last reminder.

@@ -1,56 +1,28 @@
-"""The knowledge of this node about each other member, and the handshake with a member.
+"""The knowledge of this node about each other member.
 
-Gossip only tells that a member is up. Before the store relies on the member, both must know the
-same bucket states. This node must also know whether the member keeps hints for it. So it asks the
-member over peer HTTP and exchanges bucket states with it. It does so when the member appears, after
-a request to it has failed, and when this node may have missed something.
-
-The outcome is the member's health (`dynamo.kernel.membership.peer_health`). News about a member
+It comes from gossip and from handshakes (`dynamo.kernel.membership.handshake`). News about a member
 changes only what follows from that member, because in a large cluster there can be news of all at
 once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
+from typing import Protocol
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredSemaphore, succeed
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.hosts import hosts_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
-from dynamo.kernel.membership.handshake import fetch_buckets, send_buckets
 from dynamo.kernel.membership.peer_health import PeerHealth, Sign
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_names
-
-RETRY_S = 0.5
-"""Seconds until a failed handshake is tried again."""
-REASK_S = 0.25
-"""Seconds until a member is asked again that keeps hints for this node or has no actor yet."""
-SOON_S = 0.001
-"""A shorter wait is no wait. Rounding may leave a little that no clock can measure."""
-DOUBT_S = 1.0
-"""Least time in seconds for which a member is not relied on after a request to it failed."""
-UNREACHABLE_AFTER = 3
-"""A member is unreachable when it has been silent over TCP for so many times the limit of one
-question."""
-TROUBLE_S = 5.0
-"""Seconds until a member is asked again that is blocked, or whose bucket states the disk of this
-node has refused."""
-AT_ONCE = 64
-"""Number of handshakes that may run at the same time. Each one takes a connection, and a node that
-starts in a large cluster has to ask very many members."""
-
-log = make_logger()
 
 
 @attrs.define(eq=False)
@@ -63,7 +35,7 @@ class PeerState:
     info: NodeInfo | None = None
     """The last answer of the member about itself, or None."""
     health: PeerHealth = PeerHealth.AWAY
-    """Whether this node may use the member. Only `PeerTable` changes it."""
+    """Whether this node may use the member. Only `PeerTable.apply` changes it."""
     failing_since: float | None = None
     """Time since which the member has answered nothing over TCP, or None."""
     failure: str = ""
@@ -133,45 +105,20 @@ class PeerState:
         return is_named and self.member.layout == layout.version
 
 
-class PeerTable:
-    """The other members by name, with the handshakes between them and this node.
+class Dialer(Protocol):
+    """The way to other nodes. `Membership` implements it."""
 
-    `about_me()` returns this node's `NodeInfo`. `timeout` is the limit for one question, in
-    seconds. `complain(name)` tells a member that its TCP port does not answer. `learnt(name)` is
-    called when this node knows all that a member knew when `ask_all_again` was last called.
-    """
+    def dial(self, name: str, address: str) -> Peer:
+        """Return the peer at an address. `name` is "" if it is not known."""
+
+
+class PeerTable:
+    """The other members, as the node called `name` knows them."""
 
     def __init__(
-        self,
-        *,
-        about_me: Callable[[], NodeInfo],
-        protocol: ProtocolVersions,
-        clock: IReactorTime,
-        buckets: BucketTable,
-        remote: Callable[[str, str], Peer],
-        timeout: float,
-        changed: Callable[[PeerState | None], None],
-        settled: Callable[[str], None],
-        learn: Callable[[Peer, NodeInfo], Awaitable[None]],
-        complain: Callable[[str], None] = lambda name: None,
-        learnt: Callable[[str], None] = lambda name: None,
+        self, name: str, protocol: ProtocolVersions, clock: IReactorTime, dialer: Dialer
     ) -> None:
-        self._complain, self._learnt = complain, learnt
-        self._learn = learn
-        """Called with a peer and its `NodeInfo`. Takes over the peer's layout if that is later."""
-        self._mine, self._protocol = about_me(), protocol
-        self.name = self._mine.name
-        self._clock = clock
-        self._buckets = buckets
-        self._remote = remote
-        self._timeout = timeout
-        self._changed = changed
-        """Called when a member has changed, or with None when any of them may have."""
-        self._settled = settled
-        """Called with the name of a member that has become ready after a greeting, or
-        unreachable."""
-        self._stopped = False
-        self._turns = DeferredSemaphore(AT_ONCE)
+        self.name, self._protocol, self._clock, self._dialer = name, protocol, clock, dialer
         self.by_name: dict[str, PeerState] = {}
         self.revision = 0
         """Number of times that there was news about any member."""
@@ -186,10 +133,6 @@ class PeerTable:
         """Names of the members that are up, and that this node has not tried to ask since they
         appeared or it was away. They may know newer states of buckets and keys."""
 
-    def stop(self) -> None:
-        """Start no more handshakes."""
-        self._stopped = True
-
     def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
         """Store what gossip says about a member. If the member has `appeared`, a handshake must
         follow before it is relied on."""
@@ -197,29 +140,25 @@ class PeerTable:
         # At a new address there may be another process, so nothing known about the old one
         # applies.
         if known is None or known.member.address != member.address:
-            known = PeerState(member, self._remote(member.name, member.address))
+            known = PeerState(member, self._dialer.dial(member.name, member.address))
             self.by_name[member.name] = known
         known.member = member
         self._protocol.note_record(member)
-        self._revise(known)
+        self.revise(known)
         if not member.is_running:
             self.unmet.discard(member.name)
             if known.health.is_greeted:
                 known.stopped_without_hints = _stops(known) and member.name not in self._holders
-            self._apply(known, Sign.WENT)
+            self.apply(known, Sign.WENT)
             return known
         if appeared or known.health is PeerHealth.AWAY:
             known.appeared += 1
             known.doubted_until, known.failing_since = 0.0, None
             self.unmet.add(member.name)
-            self._apply(known, Sign.APPEARED)
+            self.apply(known, Sign.APPEARED)
         if member.liveness is Liveness.SUSPECT:
-            self._apply(known, Sign.FAILED)
-        self._note_hints(known)
-        # A suspect that was greeted is asked again when it has refuted.
-        is_cleared = known.health is PeerHealth.DOUBTED and member.liveness is Liveness.ALIVE
-        if is_cleared or not known.health.is_greeted or known.lacks_actor:
-            self.handshake(known)
+            self.apply(known, Sign.FAILED)
+        self.note_hints(known)
         return known
 
     def health(self, name: str) -> PeerHealth:
@@ -227,19 +166,12 @@ class PeerTable:
         known = self.by_name.get(name)
         return PeerHealth.AWAY if known is None else known.health
 
-    def note_failure(self, known: PeerState) -> None:
-        """Rely on a member no longer, because a request to it has failed."""
-        known.doubted_until = self._clock.seconds() + DOUBT_S
-        if known.health is PeerHealth.READY:
-            self._apply(known, Sign.FAILED)
-            self._ask_later(known, DOUBT_S)
-
     def use_layout(self, layout: Layout) -> None:
         """Take over a new layout, by which other members may hold hints for this node."""
         self._layout = layout
         self.health_revision += 1
         for known in self.by_name.values():
-            self._note_hints(known)
+            self.note_hints(known)
 
     def hint_holders(self) -> tuple[str, ...]:
         """Return the sorted names of the members that hold hints for this node, or may hold
@@ -248,50 +180,28 @@ class PeerTable:
             self._sorted_holders = tuple(sorted(self._holders))
         return self._sorted_holders
 
-    def _apply(self, known: PeerState, *signs: Sign) -> None:
+    def apply(self, known: PeerState, *signs: Sign) -> None:
         """Change the health of a member by these signs."""
         before = known.health
         for each in signs:
             known.health = known.health.after(each)
-        self._note_hints(known)
+        self.note_hints(known)
         if known.health is before:
             return
         self.health_revision += 1
         if PeerHealth.UNREACHABLE in (before, known.health):
-            self._revise(known)
+            self.revise(known)
         # A member that stops still answers what it has received.
         if before.is_asked and not known.health.is_asked and not _stops(known):
             self._clock.callLater(0, known.replica.give_up)
 
-    def _note_hints(self, known: PeerState) -> None:
+    def note_hints(self, known: PeerState) -> None:
+        """Find out anew whether a member may hold hints for this node."""
         name = known.member.name
         # At a new address the member has another `PeerState`.
         if self.by_name.get(name) is known and self._holds_hints(known) != (name in self._holders):
             self._holders ^= {name}
             self._sorted_holders = None
-
-    def expect_hints_from_all(self) -> None:
-        """Ask every member again whether it keeps hints for this node.
-
-        Others suspected this node or held it dead, so any member may have stored hints for it.
-        This includes members that were always healthy in the eyes of this node.
-        """
-        for known in self.by_name.values():
-            known.asked = known.stopped_without_hints = False
-            self._note_hints(known)
-        self.ask_all_again()
-        self._changed(None)
-
-    def ask_all_again(self) -> None:
-        """Ask every member that is up what this node has missed.
-
-        An answer to an earlier question does not count. It may have waited in a socket.
-        """
-        for known in self.by_name.values():
-            known.missed += 1
-            if known.health.is_asked:
-                self.unmet.add(known.member.name)
-                self.handshake(known)
 
     def forget(self, name: str) -> None:
         """Forget a member that is gone for good."""
@@ -419,7 +329,8 @@ class PeerTable:
             and not layout.knows(member.name)
         }
 
-    def _revise(self, known: PeerState) -> None:
+    def revise(self, known: PeerState) -> None:
+        """Note that there is news about a member."""
         self.revision += 1
         known.revision = self.revision
 
@@ -472,147 +383,6 @@ class PeerTable:
                 or bool(known.info is not None and known.info.hints.get(self.name, 0))
             )
         )
-
-    def handshake(self, known: PeerState) -> Deferred[None]:
-        """Ask a member for its `NodeInfo`, and exchange bucket states if they differ.
-
-        The result fires when the handshake has ended, even if it failed.
-        """
-        if known.asking is None and not self._stopped:
-            asking: Deferred[None] = Deferred()
-            talked = self._turns.run(self._start_handshake, known)
-            talked.addErrback(
-                lambda f: log.failure("A handshake with a member failed unexpectedly", failure=f)
-            )
-            talked.addCallback(asking.callback)
-            known.asking = None if asking.called else asking
-        done: Deferred[None] = Deferred()
-        if known.asking is None:
-            done.callback(None)
-        else:
-            known.asking.addCallback(lambda _: done.callback(None))
-        return done
-
-    def _start_handshake(self, known: PeerState) -> Deferred[None]:
-        if self._stopped:  # The node may have stopped while the handshake waited.
-            return succeed(None)
-        return Deferred.fromCoroutine(self._shake_hands(known))
-
-    async def _shake_hands(self, known: PeerState) -> None:
-        name, appeared, missed = known.member.name, known.appeared, known.missed
-        again, before = None, known.health
-        try:
-            hello = await self._hello(known)
-            await self._learn(known.replica, hello)
-            await self._protocol.note_hello(known.member, hello)
-            differs = hello.buckets != self._buckets.digest()
-            lacked = (
-                await fetch_buckets(known.replica, self._buckets, self._clock) if differs else []
-            )
-            if known.missed == missed:
-                self._learnt(name)
-            await send_buckets(known.replica, lacked)
-            known.info, known.silent, known.failure = hello, False, ""
-            self._revise(known)
-            if known.appeared == appeared:
-                before = known.health
-                again = self._greeted(known, hello)
-        except DynamoError as error:
-            log.debug("The handshake with {name} failed: {why}", name=name, why=error)
-            known.silent, known.failure = (
-                isinstance(error, PeerUnreachable) and error.sent,
-                str(error),
-            )
-            again = RETRY_S if known.is_running else None
-        finally:
-            known.asking = None
-            # If this node was away meanwhile, the member may have stored hints after its answer.
-            known.asked = known.missed == missed
-            # If the member came back during the handshake, that is repeated too.
-            is_current = known.asked and known.appeared == appeared
-            # At a new address the member has to be asked anew, by another conversation.
-            if self.by_name.get(name) is known and (is_current or not known.health.is_asked):
-                self.unmet.discard(name)
-            again = again if is_current or not known.is_running else 0.0
-            self._note_hints(known)
-        self._changed(known)
-        if known.health is not before and (
-            known.health is PeerHealth.UNREACHABLE
-            or (known.health.is_greeted and not before.is_greeted)
-        ):
-            self._settled(name)
-        if again is not None:
-            self._ask_later(known, again)
-
-    async def _hello(self, known: PeerState) -> NodeInfo:
-        """Return what a member says about itself. Raise `PeerBroke` if it does not belong here."""
-        began, appeared = self._clock.seconds(), known.appeared
-        try:
-            hello = await known.replica.hello(self._timeout, asker=self.name)
-        except PeerUnreachable:
-            if known.appeared != appeared:
-                known.doubted_until = 0.0  # The question is from before its return.
-            elif known.is_running:
-                self._note_silence(known, began)
-            raise
-        known.told_time, known.failing_since = (began, self._clock.seconds()), None
-        if known.is_running:
-            known.stopped_without_hints = False
-        self._apply(known, Sign.ANSWERED)
-        known.speaks, known.problem = hello.versions, self._problem(known, hello)
-        if known.problem:
-            raise PeerBroke(known.member.name, known.problem)
-        return hello
-
-    def _note_silence(self, known: PeerState, asked_at: float) -> None:
-        """Note that a member did not answer the question of a handshake."""
-        now = self._clock.seconds()
-        if known.failing_since is None:
-            known.failing_since = asked_at
-        self._apply(known, Sign.FAILED)
-        if known.member.liveness is not Liveness.ALIVE:
-            return  # The process may be gone, which is for gossip to decide.
-        if now - known.failing_since >= UNREACHABLE_AFTER * self._timeout:
-            self._apply(known, Sign.STAYED_SILENT)
-        if not known.health.is_greeted:
-            self._complain(known.member.name)
-
-    def _greeted(self, known: PeerState, hello: NodeInfo) -> float | None:
-        """Note that a handshake has succeeded. Return the seconds until the next one, or None."""
-        doubt_s = known.doubted_until - self._clock.seconds()
-        is_clear = doubt_s <= 0 and known.member.liveness is Liveness.ALIVE
-        self._apply(known, *((Sign.GREETED, Sign.CLEARED) if is_clear else (Sign.GREETED,)))
-        if hello.hints.get(self.name, 0) or known.lacks_actor:
-            return REASK_S
-        if doubt_s > 0:
-            return max(doubt_s, SOON_S)
-        return TROUBLE_S if self._buckets.unstored or hello.moved.blocker else None
-
-    def _problem(self, known: PeerState, hello: NodeInfo) -> str:
-        mine = self._mine
-        if hello.name != known.member.name:
-            return f"answers as {hello.name!r}"
-        if hello.cluster_name != mine.cluster_name:
-            return f"belongs to cluster {hello.cluster_name!r}, not to {mine.cluster_name!r}"
-        if hello.partitions != mine.partitions:
-            return (
-                f"has cluster.partitions {hello.partitions} and this node {mine.partitions}; "
-                "they must be equal on all nodes"
-            )
-        return self._protocol.why_unlike(hello, mine.version)
-
-    def _ask_later(self, known: PeerState, seconds: float) -> None:
-        """Have a handshake begin within so many seconds. A member has one such timer at most."""
-        timer = known.timer
-        if timer is not None and timer.active():
-            if timer.getTime() > self._clock.seconds() + seconds:
-                timer.reset(seconds)
-        elif not self._stopped:
-            known.timer = self._clock.callLater(seconds, self._again, known)
-
-    def _again(self, known: PeerState) -> None:
-        if self.by_name.get(known.member.name) is known and known.is_running:
-            self.handshake(known)
 
 
 def _hosts(peers: list[PeerState]) -> list[str]:

@@ -116,4 +116,4 @@ class ClusterWatch:
         for name in self._to_ask.pop() if self._to_ask else ():
             known = peers.by_name.get(name)
             if known is not None and known.is_running:
-                peers.handshake(known)
+                self.view.handshakes.begin(known)

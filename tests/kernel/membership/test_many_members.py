@@ -17,8 +17,9 @@ from twisted.logger import LogEvent, formatEvent
 
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
+from dynamo.kernel.membership.handshake import DOUBT_S
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress
-from dynamo.kernel.membership.peer_table import DOUBT_S, PeerTable
+from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.ring.layout.layout import FOLLOWING, Layout, without
 from dynamo.kernel.ring.layout.paxos import AcceptorState
 from dynamo.kernel.ring.ring import Ring, RingMember

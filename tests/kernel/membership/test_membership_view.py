@@ -9,8 +9,8 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
+from dynamo.kernel.membership.handshake import DOUBT_S
 from dynamo.kernel.membership.membership import EVENTS_KEPT
-from dynamo.kernel.membership.peer_table import DOUBT_S
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout, without
 from tests.support.cluster import GossipCluster

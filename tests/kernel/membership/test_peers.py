@@ -15,7 +15,8 @@ from twisted.internet.task import Clock
 from dynamo.errors import PeerBroke, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.interfaces import MemberStatus
-from dynamo.kernel.membership.peer_table import AT_ONCE, REASK_S, RETRY_S, PeerState, PeerTable
+from dynamo.kernel.membership.handshake import AT_ONCE, REASK_S, RETRY_S, Handshakes
+from dynamo.kernel.membership.peer_table import PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout
@@ -127,27 +128,26 @@ class Bench:
         self.settled: list[str] = []
         self.learnt: list[tuple[str, int]] = []
         store = ProtocolStore(self.buckets.engine, self.buckets.committer)
-        self.peers = PeerTable(
-            protocol=ProtocolVersions("me", SPEAKS, store, Layout),
-            about_me=lambda: hello("me", self.buckets.digest()),
-            clock=self.clock,
-            buckets=self.buckets,
-            remote=self._remote,
-            timeout=1.0,
-            changed=self._changed,
-            settled=self.settled.append,
-            learn=self._learn,
-        )
+        protocol, mine = ProtocolVersions("me", SPEAKS, store, Layout), hello("me", "")
+        self.peers = peers = PeerTable("me", protocol, self.clock, self)
+        self.handshakes = Handshakes(mine, peers, protocol, self.buckets, self.clock, 1.0, self)
         self.peers.use_layout(LAYOUT)
 
-    def _remote(self, name: str, address: str) -> Any:
+    def dial(self, name: str, address: str) -> Any:
         return self.remotes.setdefault(address, Scripted(name))
 
-    def _changed(self, known: PeerState | None) -> None:
+    def update_readiness(self, peer: PeerState | None) -> None:
         self.changes += 1
 
-    async def _learn(self, replica: Any, said: NodeInfo) -> None:
-        self.learnt.append((replica.name, said.layout))
+    def tell_watchers(self, name: str) -> None:
+        self.settled.append(name)
+
+    def caught_up_with(self, name: str) -> None: ...
+
+    def complain(self, name: str) -> None: ...
+
+    async def learn_layout(self, replica: Any, hello: NodeInfo) -> None:
+        self.learnt.append((replica.name, hello.layout))
 
     def status(self) -> MemberStatus:
         """Return the status of the only other member."""
@@ -158,7 +158,7 @@ class Bench:
         return self.peers.hint_holders()
 
     def take(self, member: MemberRecord, appeared: bool = True) -> tuple[PeerState, Scripted]:
-        known = self.peers.update_member(member, appeared=appeared)
+        known = self.handshakes.meet(member, appeared=appeared)
         return known, self.remotes[member.address]
 
 
@@ -255,7 +255,7 @@ def test_a_peer_has_one_handshake_at_a_time() -> None:
     """Other callers wait for the same handshake."""
     bench = Bench()
     known, b = bench.take(B)
-    waits = [bench.peers.handshake(known) for _ in range(3)]
+    waits = [bench.handshakes.begin(known) for _ in range(3)]
     assert len(b.asked) == 1
     b.says()
     assert all(wait.called for wait in waits)
@@ -267,7 +267,7 @@ def test_a_handshake_that_fails_at_once_has_ended() -> None:
     known, b = bench.take(B)
     b.says()
     b.refuses = True
-    assert bench.peers.handshake(known).called
+    assert bench.handshakes.begin(known).called
     assert known.asking is None
 
 
@@ -355,7 +355,7 @@ def test_no_read_waits_for_a_peer_that_was_stopped_without_hints(
     b.says(hints={"me": hints})
     bench.take(B.with_liveness(end), appeared=False)
     if was_suspected:
-        bench.peers.expect_hints_from_all()
+        bench.handshakes.expect_hints_from_all()
     b.refuses = True
     bench.take(B)
     assert bench.hint_holders() == holders
@@ -372,10 +372,10 @@ def test_a_node_that_was_taken_for_dead_asks_all_peers_for_hints_again() -> None
     known, b = bench.take(B)
     b.says()
     assert bench.hint_holders() == ()
-    bench.peers.expect_hints_from_all()
+    bench.handshakes.expect_hints_from_all()
     assert bench.hint_holders() == ("b",)
     assert known.health.is_greeted
-    bench.peers.expect_hints_from_all()
+    bench.handshakes.expect_hints_from_all()
     b.says()
     assert bench.hint_holders() == ("b",)
     bench.clock.advance(0)
@@ -392,7 +392,7 @@ def test_a_peer_that_does_not_answer_about_hints_is_not_waited_for() -> None:
     bench = Bench()
     _, b = bench.take(B)
     b.says()
-    bench.peers.expect_hints_from_all()
+    bench.handshakes.expect_hints_from_all()
     b.is_silent()
     assert bench.hint_holders() == ()
     bench.clock.advance(RETRY_S)
@@ -439,10 +439,10 @@ def test_a_peer_with_a_new_address_gets_another_handshake() -> None:
 def test_a_stopped_node_asks_no_peer() -> None:
     bench = Bench()
     known, b = bench.take(B)
-    bench.peers.stop()
+    bench.handshakes.stop()
     b.is_silent()
     bench.clock.advance(10)
-    assert bench.peers.handshake(known).called
+    assert bench.handshakes.begin(known).called
     assert len(b.asked) == 1
     assert bench.clock.getDelayedCalls() == []
 
@@ -514,7 +514,7 @@ def test_a_peer_that_waits_for_its_handshake_is_asked_once() -> None:
     late, peer = talks[-1]
     told: list[bool] = []
     for _ in range(3):
-        bench.peers.handshake(late).addCallback(lambda _: told.append(True))
+        bench.handshakes.begin(late).addCallback(lambda _: told.append(True))
     talks[0][1].says()
     assert len(peer.asked) == 1
     assert told == []
@@ -526,7 +526,7 @@ def test_a_peer_that_waits_for_its_handshake_is_asked_once() -> None:
 def test_a_peer_that_waits_for_its_handshake_is_not_asked_after_a_stop() -> None:
     bench = Bench()
     talks = [bench.take(record(f"m{i}"))[1] for i in range(AT_ONCE + 1)]
-    bench.peers.stop()
+    bench.handshakes.stop()
     talks[0].says()
     assert talks[-1].asked == []
 
@@ -538,13 +538,13 @@ def test_a_member_reports_its_release_disk_and_traffic_while_it_is_up() -> None:
     b.says()
     told = bench.status()
     assert (told.version, told.started, told.disk, told.traffic) == (None, None, None, None)
-    bench.peers.handshake(known)
+    bench.handshakes.begin(known)
     facts = {"disk": DiskSpace(100, 40), "traffic": TrafficReport(2.5, 0.1, 3), "started": 7.5}
     b.says(version="1.2", **facts)
     told = bench.status()
     assert told.version == "1.2"
     assert {name: getattr(told, name) for name in facts} == facts
-    bench.peers.update_member(B.with_liveness(Liveness.DEAD), appeared=False)
+    bench.handshakes.meet(B.with_liveness(Liveness.DEAD), appeared=False)
     told = bench.status()
     assert (told.version, told.started, told.disk, told.traffic) == (None, None, None, None)
 

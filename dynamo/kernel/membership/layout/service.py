@@ -48,7 +48,6 @@ from dynamo.kernel.ring.layout.paxos import AcceptorState, decided_alone
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Run
@@ -264,11 +263,6 @@ class LayoutService:
 
     def _fetched(self, _: object) -> None:
         self._fetching = False
-
-    async def learn(self, replica: Replica, hello: NodeInfo) -> None:
-        """Take over a peer's layout if it is later, by what the peer's `NodeInfo` says."""
-        if (hello.layout, hello.birth) > self.layout.order:
-            await self.fetch(replica)
 
     async def fetch(self, replica: Replica) -> None:
         """Ask a peer for its layout, and take it over if it is later. Raises the errors of the
