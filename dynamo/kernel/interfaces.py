@@ -18,6 +18,7 @@ from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 from dynamo.kernel.wire.traffic import TrafficReport
@@ -211,6 +212,16 @@ class ClusterView(Protocol):
         """Return the agreed layout, from which both rings are made."""
 
     @property
+    def min_layout(self) -> int:
+        """Return the lowest version of the layout whose requests this node accepts."""
+
+    def fence(self) -> MessageOrigin | None:
+        """Return the next message's origin as a fence: peers can refuse all earlier requests.
+
+        Return None until this run has claimed an incarnation.
+        """
+
+    @property
     def joined(self) -> bool:
         """Return True if this node has joined its cluster and may serve requests."""
 
@@ -264,3 +275,22 @@ class ClusterView(Protocol):
 
     def watch_members(self, changed: Callable[[str, Liveness], None]) -> None:
         """Call `changed(name, liveness)` whenever the liveness of a member changes."""
+
+
+class LocalMember(ClusterView, Protocol):
+    """This node, as the requests from and to peers need it. `Membership` implements it."""
+
+    def origin(self) -> MessageOrigin | None:
+        """Return the sender's part of the next message."""
+
+    def note_origin(self, origin: MessageOrigin) -> None:
+        """Note what the origin of a message says about its sender."""
+
+    def speaks_tls(self, name: str) -> bool:
+        """Return True if a member takes requests over TLS. A seed has no name yet."""
+
+    def answer_hello(self, asker: str) -> NodeInfo:
+        """Return the description of this node for a peer, which so has reached its TCP port."""
+
+    def answer_exchange(self, body: bytes) -> bytes:
+        """Take over a peer's list of members, and return this node's. Raises `BadDatagram`."""

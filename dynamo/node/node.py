@@ -86,14 +86,14 @@ class Node(Service):
         """Build the kernel and the features. Nothing runs yet."""
         self.kernel = kernel = Kernel(self.config, self._env, self._seams, make_cluster)
         self.features = Features(kernel, self._preparation)
-        kernel.cluster.on_left = lambda: self.on_left()
+        kernel.cluster.view.left.addCallback(lambda _: self.on_left())
         # Short names for the simulator and for tests.
         storage, cluster, replica = kernel.storage, kernel.cluster, kernel.replica
         self.coordinator, self.background = kernel.coordinator, kernel.background
         self.engine, self.chunks, self.committer = storage.engine, storage.chunks, storage.committer
         self.records, self.buckets, self.hybrid = storage.records, storage.buckets, storage.hybrid
         self.node_state, self.layout_store = storage.node_state, storage.layout_store
-        self.merkle_index, self.room_store = storage.merkle_index, storage.room_store
+        self.merkle_index = storage.merkle_index
         self.view, self.identity, self.protocol = cluster.view, cluster.identity, cluster.protocol
         self.local, self.upkeep, self.changing = replica.local, replica.upkeep, cluster.ring_changes
         self.tombstone_responder, self.metrics = replica.tombstone_responder, kernel.env.metrics
@@ -106,7 +106,7 @@ class Node(Service):
             self._preparation, env.reactor.seconds, env.wall_clock
         )
         self._ops = Ops(kernel, self.config, features, self._ending_certificates())
-        self.self_check = self._ops.self_check
+        self.self_check, self.room_store = self._ops.self_check, self._ops.room_store
         apps = (
             FormsApi(kernel.coordinator, partial(status, self.view)).app,
             ObjectsApi(kernel.coordinator).app,

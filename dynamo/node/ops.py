@@ -20,14 +20,15 @@ from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi
 from dynamo.ops.cluster.ring_overview_api import RingOverviewApi
+from dynamo.ops.events.cluster_notices import ClusterNotices
 from dynamo.ops.events.cluster_watch import ClusterWatch
 from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
-from dynamo.ops.events.journal import Journal
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.rules.snapshot import CertificateUse
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.room.store import RoomStore
 from dynamo.ops.room.watch import RoomWatch
 
 
@@ -43,6 +44,8 @@ class Ops:
     ) -> None:
         self._kernel, self._config = kernel, config
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
+        self.room_store = RoomStore(storage.disk, storage.committer, env.wall_clock)
+        self.room_store.load()
         self.self_check = SelfCheck(
             config,
             cluster.identity,
@@ -55,24 +58,25 @@ class Ops:
             features.asks_for_keys,
             certificates,
             RoomWatch(
-                storage.room_store, kernel.coordinator.totals, storage.buckets, storage.node_state
+                self.room_store, kernel.coordinator.totals, storage.buckets, storage.node_state
             ),
             features.processes,
             features.problem_sources,
         )
         self._problems = HostProblems(features.processes, self.self_check)
-        view, journal, name = cluster.view, env.journal, config.cluster.name
-        watch = ClusterWatch(journal.events, view, self._problems, journal.hear, env.reactor)
+        view, name = cluster.view, config.cluster.name
+        self._notices = notices = ClusterNotices(view, env.reactor)
+        watch = ClusterWatch(notices.events, view, self._problems, notices.hear, env.reactor)
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
         boot = cluster.identity.boot
-        self.streams = EventStreams(journal.events, watch.look, env.reactor, boot, hello)
+        self.streams = EventStreams(notices.events, watch.look, env.reactor, boot, hello)
         env.metrics.add_gauges(self._readings)
 
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the web applications for operators."""
         kernel, config, check = self._kernel, self._config, self.self_check
         env, view, changes = kernel.env, kernel.cluster.view, kernel.cluster.ring_changes
-        journal = env.journal
+        notices = self._notices
         yield OperatorApi(
             cluster_name=config.cluster.name,
             view=view,
@@ -92,8 +96,8 @@ class Ops:
         yield RingApi(view, changes, check.underway, env.in_thread, n, view.copy_counts).app
         yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, check.processes).app
-        hear_all = partial(_hear_all, view, journal)
-        yield EventsApi(journal.events, self.streams, hear_all, check.processes).app
+        hear_all = partial(_hear_all, view, notices)
+        yield EventsApi(notices.events, self.streams, hear_all, check.processes).app
         yield RingOverviewApi(view, env.reactor).app
 
     def _readings(self) -> Iterable[Gauge]:
@@ -112,7 +116,7 @@ class Ops:
         yield from kernel.limits.readings()
 
 
-async def _hear_all(view: Membership, journal: Journal) -> None:
+async def _hear_all(view: Membership, notices: ClusterNotices) -> None:
     """Ask all members what happened on them."""
     await view.refresh()
-    journal.hear(view.peers.infos())
+    notices.hear(view.peers.infos())

@@ -20,15 +20,14 @@ from dynamo.kernel.gossip.codec import CLUSTER_BYTES, CRC_BYTES, VERSION, BadDat
 from dynamo.kernel.gossip.swim.member import Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Nack, Ping, PingRequest
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.request_signing import Signer
 from tests.fuzz.changes import change, cut
 from tests.support.cluster import TestCluster
 from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client, Clock
 from tests.support.logs import hearing
+from tests.support.messages import peer_api
 from tests.support.swim_machine import Bed, origin, record, sent
 
 CORPUS = Path(__file__).parent / "corpus"
@@ -116,9 +115,8 @@ class Members:
     def __init__(self) -> None:
         self.inputs = [encode_batch([op]) for op in OPS] + [encode_batch(OPS)]
         self._cluster = TestCluster(1)
-        nothing: Any = None
         local = self._cluster.nodes["n1"].local
-        self._face = PeerApi(local, Signer(()), lambda: 0.0, nothing, nothing)
+        self._face = peer_api(local)
 
     def feed(self, rng: Random, data: bytes) -> None:
         clock = self._cluster.clock

@@ -23,11 +23,10 @@ from dynamo.http.site import site
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import peer_agent
-from dynamo.kernel.peers.api import BATCH_BYTES_MAX, PeerApi
+from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.http_client import peer_client
 from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.peers.new_owners import NewOwners
-from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.tree_responder import TreeResponder
@@ -41,6 +40,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.request_signing import Signer
 from dynamo.runtime.worker_threads import run_here
 from tests.support.disk import BUCKET_ID, Disk, draft, record
+from tests.support.messages import Loner, dial, peer_api
 
 pytestmark = pytest.mark.live
 reactor: Any = _reactor
@@ -110,7 +110,9 @@ class Pair:
         self.http, self.agent = peer_client(reactor)
 
     def serve(self, signer: Signer, wall: float = NOW) -> str:
-        face = PeerApi(self.local, signer, lambda: wall, lambda asker: HELLO, self._state)
+        me: Any = Loner()
+        me.answer_hello, me.answer_exchange = lambda asker: HELLO, self._state
+        face = peer_api(self.local, signer, wall, me)
         limit = 64 * 1024 * 1024
         return self.listen(
             site(face.app, reactor=reactor, wall_clock=lambda: wall, body_limit=limit)
@@ -132,17 +134,10 @@ class Pair:
     def far(
         self, address: str, signer: Signer | None = None, timeout: float = 5.0
     ) -> RemoteReplica:
-        link = PeerLink(
-            "n2",
-            address,
-            http=self.http,
-            clock=reactor,
-            wall_clock=lambda: NOW,
-            signer=signer or Signer([]),
-            timeout=timeout,
-            evidence=lambda _, ok: self.heard.append(ok),
+        me, signer = Loner(outcomes=self.heard), signer or Signer([])
+        return dial(
+            address, NOW, me, http=self.http, reactor=reactor, signer=signer, timeout=timeout
         )
-        return RemoteReplica(link)
 
 
 @pytest_twisted.async_yield_fixture

@@ -15,9 +15,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import formatEvent
+from twisted.trial.unittest import SynchronousTestCase
 
 from dynamo.errors import PeerUnreachable
-from dynamo.kernel.membership.duplicate_node import TIED_S, DuplicateNodeCheck, must_yield
+from dynamo.kernel.membership.duplicate_node import TIED_S, has_to_yield, must_yield
 from dynamo.kernel.storage.directory.identity import notice_copy
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import accounting
@@ -64,6 +65,11 @@ def test_exactly_one_of_two_duplicate_nodes_stops(one: float, other: float, swap
         assert must_yield(first, second) == (one < other)
 
 
+def is_yielding(mine: NodeInfo, there: Any) -> bool:
+    asked = has_to_yield(Mock(info=lambda: mine), there, "old:1")
+    return SynchronousTestCase().successResultOf(asked)
+
+
 @pytest.mark.parametrize(
     ("there", "yields"),
     [
@@ -85,11 +91,7 @@ def test_a_node_yields_only_to_an_older_duplicate_of_itself(
         def hello(self, timeout: float) -> Deferred[Any]:
             return succeed(there) if there else fail(PeerUnreachable("n3", "is not there"))
 
-    yielded: list[str] = []
-    mine = msgspec.structs.replace(MINE, uptime=50.0)
-    remote: Any = lambda name, address: There()  # noqa: E731
-    DuplicateNodeCheck(lambda: mine, remote, 1.0, yielded.append).look("old:1")
-    assert yielded == (["old:1"] if yields else [])
+    assert is_yielding(msgspec.structs.replace(MINE, uptime=50.0), There()) == yields
 
 
 @pytest.mark.parametrize("boot", ["a", "z"])
@@ -97,10 +99,9 @@ def test_each_of_two_duplicate_nodes_says_which_one_stops(boot: str) -> None:
     """If both started at the same time, neither is the older one."""
     other = msgspec.structs.replace(MINE, boot=boot)
     there: Any = Mock(hello=lambda timeout: succeed(other))
-    yielded, lines = list[str](), list[str]()
+    lines: list[str] = []
     with hearing(lambda event: lines.append(formatEvent(event))):
-        check = DuplicateNodeCheck(lambda: MINE, lambda *_: there, 1.0, yielded.append)
-        check.look("old:1")
+        yielded = is_yielding(MINE, there)
     (line,) = lines
     assert f"{'This' if yielded else 'That'} process stops serving" in line
 

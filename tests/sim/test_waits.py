@@ -112,7 +112,7 @@ def test_a_node_that_lost_nothing_does_not_recover_its_disk() -> None:
             world.run_for(0.1)
             assert not refilling(world, name)
         assert world.node(name).view.joined
-        rollback = world.node(name).view.rollback
+        rollback = world.node(name).view.readiness.rollback
         assert rollback is not None
         assert rollback.doubted, "one was asked, and did not answer"
         silent.resume()

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
@@ -29,6 +30,7 @@ from dynamo.kernel.storage.disk.disk import Disk
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import SPEAKS
@@ -194,6 +196,7 @@ class ScriptedView:
         self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True
+        self.left: Deferred[None] = Deferred()
         self.believed: dict[str, Liveness] = {}
         self.knows_hints = True
         self.reminded: list[str] = []
@@ -260,7 +263,18 @@ class ScriptedView:
     def blocker(self, name: str) -> str:
         return ""
 
-    def note_reached(self) -> None: ...
+    @property
+    def min_layout(self) -> int:
+        return self.layouts.min_layout
+
+    def origin(self) -> MessageOrigin:
+        return self._cluster.nodes[self.name].identity.origin(self.layouts.acked_version)
+
+    def fence(self) -> MessageOrigin | None:
+        identity = self._cluster.nodes[self.name].identity
+        return self.origin() if identity.has_own_incarnation else None
+
+    def note_origin(self, origin: MessageOrigin) -> None: ...
 
     def remind(self, name: str) -> Deferred[None]:
         self.reminded.append(name)
@@ -295,13 +309,13 @@ class LinkedCluster(ClusterParts):
         super().__init__(*arguments)
 
     def _build_view(self) -> Any:
-        node, cluster = self._node, self._node.cluster
-        # A scripted view reads that of its node, also while the node is built.
-        node.view = super()._build_view() if cluster.gossips else ScriptedView(cluster, node.name)
-        return node.view
-
-    def remote(self, name: str, address: str) -> Any:
-        return FarPeer(self._node, name, address)
+        node = self._node
+        if not node.cluster.gossips:
+            return ScriptedView(node.cluster, node.name)
+        self.client = SimpleNamespace(
+            dial=lambda name, address, me: FarPeer(node, name, address), filled=set()
+        )
+        return super()._build_view()
 
 
 class TestNode(Node):
@@ -348,7 +362,7 @@ class TestNode(Node):
     def build(self, make_cluster: Any = None) -> None:
         super().build(partial(LinkedCluster, self))
         if self.cluster.gossips and self._speaks is not None:
-            self.view.handshakes._mine = self.describe()
+            self.view.handshakes._mine = self.with_release(self.identity.info())
         tasks, parts = self.background, self.kernel.replica
         self.hinted_handoff, self.cleanup = tasks.hinted_handoff, tasks.cleanup
         self.disk_recovery, self.transfer = tasks.disk_recovery, tasks.transfer
@@ -372,9 +386,8 @@ class TestNode(Node):
             self.view.layouts.report_synced(self.view.layout.version)
         self.reactor.callLater(0.1, self.report_transfers)
 
-    def describe(self, asker: str = "") -> NodeInfo:
-        """Return what this node tells others about itself."""
-        info = self.identity.info(asker)
+    def with_release(self, info: NodeInfo) -> NodeInfo:
+        """Return a description of this node with the release that it plays."""
         if self._speaks is None:
             return info
         version = f"0.{self._speaks[1]}"

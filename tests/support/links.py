@@ -61,8 +61,7 @@ class FarPeer:
 
     async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
         def do(there: TestNode) -> bytes:
-            there.view.note_reached()
-            return node_info.encode_hello(there.describe(asker))
+            return node_info.encode_hello(there.with_release(there.view.answer_hello(asker)))
 
         return node_info.decode_hello(await self._carry("hello", do, timeout))
 

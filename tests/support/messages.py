@@ -1,8 +1,18 @@
-"""Decodes batches as a node with all features does."""
+"""Both ends of the requests between nodes, for tests without a cluster."""
 
 from __future__ import annotations
 
+from typing import Any
+
+import attrs
+
+from dynamo.kernel.peers.api import PeerApi
+from dynamo.kernel.peers.client import PeerClient
+from dynamo.kernel.peers.fences import RequestFences
+from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import SPEAKS
+from dynamo.kernel.wire.request_signing import Signer
 from dynamo.node.messages import PEER_MESSAGES
 
 
@@ -12,3 +22,44 @@ def decode_ops(data: bytes) -> list[PeerRequest]:
 
 def decode_replies(data: bytes) -> list[PeerReply]:
     return PEER_MESSAGES.replies.open(data)[1]
+
+
+class SameRelease:
+    """The versions of members that all run this release."""
+
+    has_first_release = False
+
+    def version_of(self, name: str) -> int:
+        return SPEAKS[1]
+
+    def is_refused(self, name: str) -> bool:
+        return False
+
+
+@attrs.define(slots=False)
+class Loner:
+    """A `LocalMember` that knows no other. `outcomes` says for each request if it was answered."""
+
+    layout: Layout = NONE
+    min_layout: int = 0
+    protocol: SameRelease = attrs.field(factory=SameRelease)
+    outcomes: list[bool] = attrs.field(factory=list)
+
+    def origin(self) -> None: ...
+
+    def note_origin(self, origin: object) -> None: ...
+
+    def report_request(self, name: str, ok: bool) -> None:
+        self.outcomes.append(ok)
+
+
+def peer_api(local: Any, signer: Signer | None = None, now: float = 0.0, me: Any = None) -> PeerApi:
+    """Return the routes for peers of a node whose wall clock stands at `now`."""
+    signer, me = signer or Signer(()), me or Loner()
+    return PeerApi(local, me, signer, lambda: now, PEER_MESSAGES, RequestFences())
+
+
+def dial(address: str, now: float, me: Any = None, **shared: Any) -> Any:
+    """Return the peer "n2" at an address. `shared` are arguments of `PeerClient`."""
+    client = PeerClient(wall_clock=lambda: now, messages=PEER_MESSAGES, **shared)
+    return client.dial("n2", address, me or Loner())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -20,11 +20,7 @@ from tests.support.cluster_node import TestNode
 
 def changes(node: TestNode, copies: int = 1) -> RingChanges:
     """Return the ring changes that an operator can ask this node for. `copies` is N."""
-    return RingChanges(
-        node.view.layouts,
-        lambda: {m.name: m.liveness for m in node.view.members()},
-        lambda: copies,
-    )
+    return RingChanges(node.view.layouts, node.view, Mock(copies_wanted=lambda default: copies))
 
 
 class Asked:

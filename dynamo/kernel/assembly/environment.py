@@ -9,9 +9,9 @@ from typing import Any
 import attrs
 
 from dynamo.http.spool import Spool
+from dynamo.kernel.journal import Journal
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.storage.disk.disk import OpenDisk
-from dynamo.ops.events.journal import Journal
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
 from dynamo.runtime.worker_threads import Run, run_here

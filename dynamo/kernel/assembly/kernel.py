@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-import msgspec
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.listening import within
@@ -18,7 +17,6 @@ from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.settings import Settings
 
 GOODBYE_S = 5.0
@@ -53,15 +51,15 @@ class Kernel:
         self.storage = storage = StorageParts(
             *given, self._now_ms, self._record_corrupt, self._observe
         )
-        self.cluster = cluster = make_cluster(
-            *given, storage, self._transfer_report, self._trust_anew
-        )
+        self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
         self.replica = replica = ReplicaParts(*given, storage, cluster)
         self.parts = parts = self._collect_parts()
         self.coordinator = build_coordinator(
             *given, storage, cluster, replica, self.limits.clients, parts.is_listened
         )
-        self.background = BackgroundTasks(parts, env.dice(), cluster.filled, self.coordinator)
+        self.background = BackgroundTasks(
+            parts, env.dice(), cluster.client.filled, self.coordinator
+        )
 
     def start(self) -> None:
         """Take part in the cluster. Raise `CannotListenError` if the port for peers is in use."""
@@ -78,8 +76,7 @@ class Kernel:
         self._gossip_port = self.env.reactor.listenUDP(
             port, view.gossip, interface=host, maxPacketSize=65536
         )
-        seeds = [str(seed) for seed in self.settings.cluster.seeds]
-        view.start(self.replica.local, seeds, self.cluster.rollback)
+        view.start(self.replica.local, self.background)
 
     async def stop(self, last_requests: Awaitable[None] | None = None) -> None:
         """Say goodbye, and end the background tasks, the network and the storage.
@@ -144,10 +141,6 @@ class Kernel:
 
     def _record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
         self.replica.upkeep.corruption_repair.record_corrupt(bucket_id, key)
-
-    def _transfer_report(self) -> TransferReport:
-        view = self.cluster.view
-        return msgspec.structs.replace(self.background.moving(), blocker=view.blocker(view.name))
 
     def _trust_anew(self) -> None:
         """Have all members prove themselves again, because others may be trusted now."""

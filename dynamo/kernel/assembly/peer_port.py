@@ -35,19 +35,9 @@ class PeerPort:
         limits: SharedLimits,
     ) -> None:
         self._settings, self._reactor, self._cluster = settings, env.reactor, cluster
-        layouts = cluster.view.layouts
+        fences = replica.tombstone_responder.fences
         api = PeerApi(
-            replica.local,
-            cluster.signer,
-            env.wall_clock,
-            cluster.hello,
-            cluster.view.answer_exchange,
-            cluster.identity.origin,
-            cluster.heard,
-            replica.tombstone_responder.fences,
-            lambda: (layouts.layout.version, layouts.min_layout),
-            cluster.protocol,
-            seams.messages,
+            replica.local, cluster.view, cluster.signer, env.wall_clock, seams.messages, fences
         )
         observers = env.metrics.request_answered, replica.admission.request_waited
         self.site = limits.serve_peers(api.app, *observers, only_members)

@@ -32,7 +32,7 @@ class ReplicaParts:
         cluster: ClusterParts,
     ) -> None:
         records, buckets, view = storage.records, storage.buckets, cluster.view
-        self._node_state, self._view = storage.node_state, view
+        self._node_state = storage.node_state
         self.admission = AdmissionControl(settings.limits.background_latency)
         """Limits background work while clients wait."""
         exchanges = ExchangeHistory()
@@ -49,7 +49,7 @@ class ReplicaParts:
             lacking=self.read_dependencies.is_pair_recovering,
             share=lambda: self.admission.share_for_peers(env.reactor.seconds()),
             exchanges=exchanges,
-            earlier_writes=EarlierWrites(view, records, self._min_layout, env.reactor),
+            earlier_writes=EarlierWrites(view, records, env.reactor),
         )
         self.upkeep = build_upkeep(
             settings,
@@ -80,9 +80,7 @@ class ReplicaParts:
             view,
             self._actor,
             cluster.wall_ms,
-            cluster.identity.fence,
             records.in_flight,
-            self._min_layout,
         )
         self.acceptor = Acceptor(records, view, self.read_dependencies.lacks_data)
         for responder in (
@@ -95,6 +93,3 @@ class ReplicaParts:
 
     def _actor(self) -> str:
         return self._node_state.actor
-
-    def _min_layout(self) -> int:
-        return self._view.layouts.min_layout

@@ -17,7 +17,6 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
-from dynamo.ops.room.store import RoomStore
 
 
 class StorageParts:
@@ -50,8 +49,6 @@ class StorageParts:
         self.node_state.load()
         self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
         self.layout_store.load()
-        self.room_store = RoomStore(disk, self.committer, env.wall_clock)
-        self.room_store.load()
         self.buckets = BucketTable(self.engine, self.committer)
         self.buckets.load()
         self.buckets.use_default_copies(settings.replication.n)

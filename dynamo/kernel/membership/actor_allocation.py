@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.kernel.model.actors import random_epoch
+from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import FaultLog, make_logger
@@ -25,22 +26,19 @@ log = make_logger()
 
 
 class ActorAllocator:
-    """The choice of this node's own actor, and the record of the actors of the others.
-
-    `about_me()` returns this node's `NodeInfo`.
-    """
+    """The choice of this node's own actor, and the record of the actors of the others."""
 
     def __init__(
         self,
         node_state: NodeState,
-        about_me: Callable[[], NodeInfo],
+        settings: Settings,
         clock: IReactorTime,
         named: Callable[[], None],
         rng: Random,
     ) -> None:
         self._rng = rng
         self._node_state = node_state
-        self._about_me = about_me
+        self._settings = settings
         self._clock = clock
         self._actor_chosen = named
         """Called when the actor is on disk, or when a failed attempt may be repeated."""
@@ -58,12 +56,12 @@ class ActorAllocator:
         """
         if self._saving:
             return
-        me, self._saving = self._about_me(), True
-        actor = _unused(me.name, hellos)
+        self._saving = True
+        actor = _unused(self._settings.node.name, hellos)
         # The answers may not tell all: a member that is out of reach may know a later actor, and
         # the others may have lost their disks too. Without seeds there is nobody to ask.
         actor_epoch = random_epoch(self._rng)
-        cluster = f"{me.cluster_name}/{me.partitions}"
+        cluster = f"{self._settings.cluster.name}/{self._settings.cluster.partitions}"
         saved = self._node_state.save(actor, cluster, refill=refill, actor_epoch=actor_epoch)
         saved.addCallbacks(self._saved, self._not_saved)
 

@@ -9,15 +9,14 @@ address, nobody answers at the old one.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-import attrs
-from twisted.internet.defer import Deferred
-
 from dynamo.errors import DynamoError
 from dynamo.kernel.interfaces import Peer
+from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
+
+TIMEOUT_S = 1.0
+"""Limit for the question, in seconds."""
 
 TIED_S = 0.5
 """If two processes started within this many seconds, the random ids of their starts decide."""
@@ -31,45 +30,24 @@ def must_yield(mine: NodeInfo, other: NodeInfo) -> bool:
     return ahead < 0 if abs(ahead) > TIED_S else mine.boot > other.boot
 
 
-@attrs.define(eq=False)
-class DuplicateNodeCheck:
-    """The search for another process under this node's name."""
-
-    about_me: Callable[[], NodeInfo]
-    """Returns this node's `NodeInfo`."""
-    remote: Callable[[str, str], Peer]
-    """Returns a `Peer` for a name and an address."""
-    timeout: float
-    """Limit for the question, in seconds."""
-    yield_to: Callable[[str], object]
-    """Ends this node's part in the cluster, in favour of the process at the given address."""
-
-    def look(self, address: str) -> None:
-        """Ask the process at `address`, because others say that this node is there."""
-        asked = Deferred.fromCoroutine(self._look(address))
-        asked.addErrback(
-            lambda f: log.failure(
-                "The search for another process under this node's name failed", failure=f
-            )
-        )
-
-    async def _look(self, address: str) -> None:
-        try:
-            other = await self.remote("", address).hello(self.timeout)
-        except (DynamoError, ValueError):
-            return  # No other process of this cluster answers there.
-        mine = self.about_me()
-        same = (other.name, other.cluster_name) == (mine.name, mine.cluster_name)
-        if not same or other.boot == mine.boot:
-            return
-        stops = must_yield(mine, other)
-        log.error(
-            "Another process runs as {name} at {address}, on a copy of this data directory. "
-            "{which} process stops serving. Give it a node.name of its own, and set its "
-            "node.data_dir to a new folder. Keep the old folder.",
-            name=mine.name,
-            address=address,
-            which="This" if stops else "That",
-        )
-        if stops:
-            self.yield_to(address)
+async def has_to_yield(identity: NodeIdentity, there: Peer, address: str) -> bool:
+    """Ask the process `there`, because others say that this node is at its `address`. Return True
+    if this process has to stop in favour of that one."""
+    try:
+        other = await there.hello(TIMEOUT_S)
+    except (DynamoError, ValueError):
+        return False  # No other process of this cluster answers there.
+    mine = identity.info()
+    same = (other.name, other.cluster_name) == (mine.name, mine.cluster_name)
+    if not same or other.boot == mine.boot:
+        return False
+    stops = must_yield(mine, other)
+    log.error(
+        "Another process runs as {name} at {address}, on a copy of this data directory. "
+        "{which} process stops serving. Give it a node.name of its own, and set its "
+        "node.data_dir to a new folder. Keep the old folder.",
+        name=mine.name,
+        address=address,
+        which="This" if stops else "That",
+    )
+    return stops

@@ -1,33 +1,23 @@
 """The cluster as this node sees it: its members, and the ring that places the data on them.
 
 Gossip tells which members are up, and so which of them are asked. Ownership follows from the
-layout alone, on which the members agree (`dynamo.kernel.membership.layout.service`). These rules
-hold:
+layout alone, on which the members agree (`dynamo.kernel.membership.layout.service`). So a node that
+dies or is stopped keeps its keys. One that is stopped announces this by gossip, so that nobody
+takes it for a failure.
 
-- A node serves requests once it knows the layout and has an actor, the name in the dots of its
-  writes. Before that it must have asked every live member. A member that appears later does not
-  interrupt it.
-- A new data directory gets an actor that no member has seen under the node's name. So the node
-  waits for the answers of all live members first.
-- Each member has one health, which says whether it may be used
-  (`dynamo.kernel.membership.peer_health`).
-- A node that knows that it has missed a change of buckets or keys serves no client until it has
-  caught up (`dynamo.kernel.membership.own_health`).
-- A node that is only stopped announces this by gossip, so that nobody takes it for a failure. Its
-  ownership does not change.
+`Membership` connects the parts of this package, and passes the news of each to the others.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any
+from typing import Any, Protocol
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList
-from twisted.internet.interfaces import IReactorTime
 
-from dynamo.kernel.events import Tell, tell_nobody
 from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec, decode_state, encode_state
 from dynamo.kernel.gossip.swim.effects import (
     ExchangeState,
@@ -39,15 +29,16 @@ from dynamo.kernel.gossip.swim.effects import (
     Reminded,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
-from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, with_invited
+from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role, with_invited
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Outcome
 from dynamo.kernel.gossip.udp import GossipProtocol, MemberEvent, log_notice
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness as Word
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
-from dynamo.kernel.membership.actor_allocation import ActorAllocator
+from dynamo.kernel.membership.duplicate_node import has_to_yield
 from dynamo.kernel.membership.handshake import SOON_S, Handshakes
+from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
@@ -55,20 +46,18 @@ from dynamo.kernel.membership.member_notices import MemberNotices
 from dynamo.kernel.membership.own_health import REFRESH_S, OwnHealth
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
-from dynamo.kernel.membership.rollback_detection import RollbackDetector
+from dynamo.kernel.membership.readiness import Readiness
 from dynamo.kernel.membership.tcp_fallback import TcpFallback
-from dynamo.kernel.quorum.barriers import WorkInFlight
+from dynamo.kernel.peers.client import PeerClient
+from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
 from dynamo.log import make_logger
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.worker_threads import Run
-from dynamo.text.phrases import spoken_names
 
 EVENTS_KEPT = 100
 """Number of latest member events that `Membership.events` holds."""
@@ -77,25 +66,24 @@ APPEARED = frozenset(("joined", "returned", "replaced"))
 CATCH_UP_S = 5.0
 """Seconds after a pause of this process in which the writes that it missed arrive. The others may
 send them only after the node has asked what it missed."""
-SEEDS_S = 10.0
-"""Seconds that the only member of a ring waits for its seeds after a start. Then it goes on alone,
-because the seeds may be gone for good."""
 NOWHERE = "unknown.invalid:1"
 """An address that never answers, for members whose real address cannot be dialled."""
 
 log = make_logger()
 
 
+class DataMover(Protocol):
+    """The tasks that copy data for a change of the ring. `BackgroundTasks` implements it."""
+
+    def moving(self) -> TransferReport:
+        """Return how far this node is with copying the data that it will own."""
+
+
 class Membership:
     """The `ClusterView` of a running node, which also hosts its gossip and its layout service.
 
-    `about_me()` returns this node's `NodeInfo`. `remote(name, address)` returns a `Peer` to talk
-    to. `pauses` notices that this process stood still. `copies` is the default number of copies N.
-    `timeout` is the limit for one question to a peer, in seconds. `in_thread` runs long
-    computations, in another thread if the node has one. `on_left()` is called when this node has
-    left the ring for good. `on_twin(address)` is called with an address where another process may
-    run on a copy of this data directory. `tell(notice)` tells people that a member went away or
-    came back. `processes` is the number of members that this node's host is configured for.
+    `pauses` notices that this process stood still. `timeout` is the limit for one question to a
+    peer, in seconds. `in_thread` runs long computations, in another thread if the node has one.
     """
 
     has_handed_over = False
@@ -104,8 +92,10 @@ class Membership:
     is_disk_failing = False
     """True if this node's disk is full or fails. The self-check sets it."""
 
-    _trouble = _contended = _why_fewer = ""
-    _began = _stopped = _is_alone = _is_out = False
+    _why_fewer = ""
+    _stopped = False
+    _local: Replica | None = None
+    _mover: DataMover | None = None
 
     _is_reached = False
     """True once a question has arrived at this node's TCP port."""
@@ -116,70 +106,51 @@ class Membership:
     def __init__(
         self,
         *,
-        clock: IReactorTime,
-        pauses: PauseDetector,
-        wall_clock: Callable[[], float],
-        node_state: NodeState,
-        buckets: BucketTable,
-        layout_store: LayoutStore,
-        about_me: Callable[[], NodeInfo],
-        protocol: ProtocolVersions,
-        remote: Callable[[str, str], Peer],
+        identity: NodeIdentity,
+        client: PeerClient,
         swim: SwimMachine,
         codec: GossipCodec,
-        copies: int,
+        pauses: PauseDetector,
         timeout: float,
-        in_flight: WorkInFlight,
         rng: Random,
         in_thread: Run,
-        on_left: Callable[[], object],
-        on_twin: Callable[[str], object],
-        tell: Tell = tell_nobody,
-        processes: int = 1,
     ) -> None:
-        me = about_me()
-        self.name, self.protocol = me.name, protocol
-        self._clock, self._pauses, self._wall_clock = clock, pauses, wall_clock
-        self._node_state, self._buckets, self._layout_store = node_state, buckets, layout_store
-        self._about_me, self._remote = about_me, remote
-        self._swim, self._cluster = swim, me.cluster_name
-        self._local: Replica | None = None
+        me, clock, protocol = identity.info(), identity.clock, identity.protocol
+        self.name, self.identity, self.protocol = me.name, identity, protocol
+        self._clock, self._pauses, self._client, self._swim = clock, pauses, client, swim
+        self._node_state, self._buckets = identity.node_state, identity.buckets
         self._watchers: list[Callable[[str, Word], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
-        self._on_left, self._on_twin = on_left, on_twin
-        self.rollback: RollbackDetector | None = None
+        self.left: Deferred[None] = Deferred()
+        """Fires when this node has left the ring for good, and can be stopped."""
         placed = RingMember(me.name, me.zone, me.weight)
-        none = Ring((), me.partitions, copies)
+        none, in_flight = Ring((), me.partitions, me.copies), identity.records.in_flight
         self.layouts = LayoutService(
-            placed, none, layout_store, in_flight, rng, clock, self, in_thread
+            placed, none, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
+        self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
+        self.notices = MemberNotices(identity.journal.tell, me.name)
+        self.gossip = GossipProtocol(swim, codec, clock, self)
+        self.tcp_fallback = TcpFallback(self, timeout, me.cluster_name, self.gossip.dropped)
+        self.peers = peers = PeerTable(me.name, protocol, clock, self)
+        self.handshakes = Handshakes(me, peers, protocol, self._buckets, clock, timeout, self)
+        self.own = OwnHealth(me.name, peers, self.handshakes, clock, timeout)
+        self.processes = HostMembers(placed, identity.config.node.processes, peers, protocol, clock)
+        self.readiness = Readiness(identity, swim, self.gossip, self.layouts, self.own, rng)
+        self._use_layout()
+        pauses.watch(self.handshakes.ask_all_again)
+
+    def _use_layout(self) -> None:
         self.ring: Ring = self.layouts.ring
         self.second_ring: Ring | None = self.layouts.second_ring
-        self._actors = ActorAllocator(node_state, about_me, clock, self._actor_chosen, rng)
-        self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
-        self.notices = MemberNotices(tell, me.name)
-        self.gossip = GossipProtocol(swim, codec, clock, self)
-        self.tcp_fallback = TcpFallback(
-            remote=remote, timeout=timeout, cluster=me.cluster_name, dropped=self.gossip.dropped
-        )
-        self.peers = peers = PeerTable(me.name, protocol, clock, self)
-        peers.use_layout(self.layout)
-        self.handshakes = Handshakes(me, peers, protocol, buckets, clock, timeout, self)
-        pauses.watch(self.handshakes.ask_all_again)
-        self.own = OwnHealth(me.name, peers, self.handshakes, clock, timeout)
-        self.processes = HostMembers(placed, processes, peers, protocol, clock)
+        self.peers.use_layout(self.layout)
+        self.identity.journal.has_processes = self.layout.has_further_members
 
     # Start and stop.
 
-    def start(
-        self, local: Replica, seeds: Iterable[str], rollback: RollbackDetector | None = None
-    ) -> None:
-        """Start to gossip. The port must be open already.
-
-        `local` is this node's own replica. `rollback` checks whether the disk was reset to an
-        earlier state.
-        """
-        self._local, self.rollback = local, rollback
+    def start(self, local: Replica, mover: DataMover) -> None:
+        """Start to gossip. The port must be open already. `local` is this node's own replica."""
+        self._local, self._mover = local, mover
         for member in self._node_state.remembered:
             if member.name == self.name or member.has_left:
                 continue
@@ -189,11 +160,8 @@ class Membership:
                 # Assume that these members are up, so that they are asked at once. Gossip corrects
                 # it if not.
                 self.handshakes.meet(member.with_liveness(Liveness.ALIVE), appeared=True)
-        self.gossip.join(list(seeds))
-        self.update_readiness()
-        self.layouts.start()
-        if self.layout.names() == (self.name,):
-            self._clock.callLater(SEEDS_S, self._go_on_alone)
+        self.gossip.join([str(seed) for seed in self.identity.config.cluster.seeds])
+        self.readiness.start()
 
     def announce_stop(self) -> Deferred[None]:
         """Announce by gossip that this process stops. The result fires when that is done."""
@@ -207,7 +175,7 @@ class Membership:
     def stop(self) -> None:
         """Stop the gossip, the layout service and all conversations with peers."""
         self._stopped = True
-        self.layouts.stop()
+        self.readiness.stop()
         self.handshakes.stop()
         self.gossip.stop()
 
@@ -222,40 +190,18 @@ class Membership:
         return self.peers.health_revision
 
     @property
+    def min_layout(self) -> int:
+        return self.layouts.min_layout
+
+    @property
     def joined(self) -> bool:
-        if self.own.reminded_at is not None and self.own.why_behind(self.layout):
-            return False
-        is_ready = self._began and not self._trouble and self.layouts.is_current
-        return is_ready and self.layout.version > 0
+        return self.readiness.joined
 
     def why_not_joined(self) -> str:
-        if self._trouble:
-            return self._trouble
-        if self.joined:
-            return ""
-        if why := self.own.why_behind(self.layout):
-            return why
-        if self._contended and not self._swim.joined:
-            return self._contended
-        if not (is_first(self.name) or self._swim.joined or self.layout.version):
-            return (
-                f"This process waits until {host_of(self.name)} has found its cluster, and all "
-                "members run this release."
-            )
-        if why := self._actors.fault.why:
-            return f"{self.name} cannot store its own state, so it cannot join. {why}"
-        if self._began and not self.layout.version:
-            if self.own.is_shut_out:
-                return f"TCP connections to {self._swim.me.address} fail, so {self.name} waits."
-            absent = self.peers.absent_cluster()
-            if absent:
-                verb = "belongs" if len(absent) == 1 else "belong"
-                return (
-                    f"{spoken_names(absent)} {verb} to this cluster and must answer first. If a "
-                    "node is gone for good, start an empty one with its name."
-                )
-            return "No cluster exists yet. The live node whose name comes first will found it."
-        return self.peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
+        return self.readiness.why_not_joined()
+
+    def fence(self) -> MessageOrigin | None:
+        return self.origin() if self.identity.has_own_incarnation else None
 
     def why_fewer_processes(self) -> str:
         """Return why the ring lacks processes of this host, or "". Only its first member knows."""
@@ -333,7 +279,7 @@ class Membership:
 
     def members_after(self, revision: int) -> list[MemberStatus]:
         """Return the status of this node, and of the members with news after a `peers.revision`."""
-        mine = member_status(self._swim.me, self._about_me(), None, self.layout)
+        mine = member_status(self._swim.me, self.identity.info(), None, self.layout)
         return [mine, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
 
     async def refresh(self) -> None:
@@ -346,12 +292,6 @@ class Membership:
         both = DeferredList(asked, consumeErrors=True)
         await both.addTimeout(seconds, self._clock, lambda result, seconds: None)
 
-    def note_reached(self) -> None:
-        """Note that another node has asked this one over TCP, so its port is open."""
-        if not self._is_reached:
-            self._is_reached = True
-            self.layouts.check_soon()
-
     def members_without_udp(self) -> frozenset[str]:
         """Return the members that answered last over TCP, but not over UDP."""
         return self._swim.blocked_members()
@@ -359,6 +299,38 @@ class Membership:
     def suspected_members(self) -> list[str]:
         """Return the names of the members that are suspect now."""
         return self.peers.suspected()
+
+    # The methods of `LocalMember`, which the requests from and to peers call.
+
+    def origin(self) -> MessageOrigin:
+        return self.identity.origin(self.layouts.acked_version)
+
+    def note_origin(self, origin: MessageOrigin) -> None:
+        if origin.name in self.peers.by_name:
+            self.identity.sightings.record_message(origin)
+            self.layouts.layout_heard(origin.name, origin.layout)
+
+    def speaks_tls(self, name: str) -> bool:
+        known = self.peers.by_name.get(name)
+        is_certain = self.identity.config.cluster.tls.cert is not None
+        return is_certain or known is None or known.member.speaks_tls
+
+    def answer_hello(self, asker: str) -> NodeInfo:
+        if not self._is_reached:
+            self._is_reached = True
+            self.layouts.check_soon()
+        moved = TransferReport() if self._mover is None else self._mover.moving()
+        moved = replace(moved, blocker=self.blocker(self.name))
+        return replace(self.identity.info(asker), moved=moved, flooded=self.gossip.is_flooded)
+
+    def answer_exchange(self, body: bytes) -> bytes:
+        try:
+            remote = decode_state(body, self.identity.config.cluster.name)
+        except BadDatagram as bad:
+            self.gossip.dropped[bad.reason] += 1
+            raise
+        self.gossip.receive_state(remote, None)
+        return encode_state(self.gossip.state())
 
     # The methods of `GossipHost`, which the gossip protocol calls.
 
@@ -379,19 +351,9 @@ class Membership:
     def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
         return self.tcp_fallback.exchange(effect, state).addCallback(self._after_exchange)
 
-    def answer_exchange(self, body: bytes) -> bytes:
-        """Take over a peer's full state, and return this node's. Raises `BadDatagram`."""
-        try:
-            remote = decode_state(body, self._cluster)
-        except BadDatagram as bad:
-            self.gossip.dropped[bad.reason] += 1
-            raise
-        self.gossip.receive_state(remote, None)
-        return encode_state(self.gossip.state())
-
     def member_changed(self, effect: MemberChanged) -> None:
         member = effect.member
-        happened = MemberEvent(self._wall_clock(), member.name, effect.event, effect.cause)
+        happened = MemberEvent(self.identity.wall_clock(), member.name, effect.event, effect.cause)
         self.events.append(happened)
         if not self.notices.tell_change(effect, self._clock.seconds()):
             processes = self.layout.members_of(host_of(member.name))
@@ -411,17 +373,26 @@ class Membership:
 
     def log_notice(self, effect: OperatorNotice) -> None:
         if effect.code == "elsewhere":
-            self._on_twin(effect.detail)
+            asked = Deferred.fromCoroutine(self._yield_if_duplicate(effect.detail))
+            why = "The search for another process under this node's name failed"
+            asked.addErrback(lambda f: log.failure(why, failure=f))
             return
         log_notice(effect)
         if effect.code == "refuted":
             # While others suspected this node, they may have stored hints for it.
             self.handshakes.expect_hints_from_all()
         if effect.code == "name_contended":
-            self._contended = (
+            self.readiness.contended = (
                 f"Another live node at {effect.detail} is named {effect.name!r} too. Give each "
                 "node its own node.name."
             )
+
+    async def _yield_if_duplicate(self, address: str) -> None:
+        """Take no further part in the cluster if an older process at `address` is this node too."""
+        if await has_to_yield(self.identity, self.dial("", address), address):
+            winner = replace(self.identity.member(), address=address)
+            self.gossip_stopped(GossipStopped("name_taken", winner))
+            self.gossip.stop()
 
     def reminded(self, effect: Reminded) -> None:
         self.own.reminded(effect)
@@ -429,11 +400,11 @@ class Membership:
     def gossip_stopped(self, effect: GossipStopped) -> None:
         if effect.cause == "name_taken":
             where = f" at {effect.winner.address}" if effect.winner is not None else ""
-            self._trouble = f"The name {self.name!r} belongs to another node{where}."
+            self.readiness.trouble = f"The name {self.name!r} belongs to another node{where}."
             log.critical(
                 "{why} This node serves no more requests. Stop it. It can join again under another "
                 "node.name, with node.data_dir set to a new folder. Keep the old folder.",
-                why=self._trouble,
+                why=self.readiness.trouble,
             )
         elif self._stop_announced is not None and not self._stop_announced.called:
             self._stop_announced.callback(None)
@@ -442,14 +413,14 @@ class Membership:
 
     def dial(self, name: str, address: str) -> Peer:
         try:
-            return self._remote(name, address)
+            return self._client.dial(name, address, self)
         except ValueError as error:
             log.warn(
                 "This node cannot reach {name}, because its address is not valid: {why}",
                 name=name,
                 why=error,
             )
-            return self._remote(name, NOWHERE)
+            return self._client.dial(name, NOWHERE, self)
 
     async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
         if (hello.layout, hello.birth) > self.layout.order:
@@ -478,45 +449,8 @@ class Membership:
             for watcher in self._watchers:
                 watcher(name, "dead" if is_cut else known.member.liveness.word)  # type: ignore[arg-type]
 
-    def update_readiness(self, peer: PeerState | None = None) -> None:
-        """Bring this node closer to serving, after news about `peer`, or about any member if None.
-
-        This may choose its actor or start a new actor epoch.
-        """
-        learnt = [peer] if peer is not None else self.peers.by_name.values()
-        for hello in (hellos := [known.info for known in learnt if known.info is not None]):
-            self._actors.note(hello.name, hello.actor)
-        if self._node_state.actor:
-            somewhere = self._swim.joined or self.peers.by_name or self._is_alone
-            began = self._began
-            ready = began or (
-                somewhere
-                and self.peers.all_running(lambda known: known.asked)
-                and not self.peers.release_problem()
-            )
-            all_said = not self._is_alone and self.peers.all_running(lambda k: not k.silent)
-            silent = ready and not began and not all_said
-            if self.rollback and self.rollback.renew_epoch_if_reset(
-                hellos, self.update_readiness, silent=bool(silent)
-            ):
-                return
-            if ready:
-                self._began = True
-                if not began or not self.layout.version:
-                    self.layouts.check_soon()
-        elif self._swim.joined and not self._trouble and self.peers.have_all_told():
-            # If the layout already has a member of this name, its old disk was lost, and the data
-            # on it must be copied back. Without buckets there is no data.
-            lost = self.layout.knows(self.name) and bool(self.copy_counts())
-            self._actors.draw(self.peers.infos(), refill=lost)
-
-    def _go_on_alone(self) -> None:
-        self._is_alone = True
-        self._actor_chosen()
-
-    def _actor_chosen(self) -> None:
-        if not self._stopped:
-            self.update_readiness()
+    def update_readiness(self, peer: PeerState | None) -> None:
+        self.readiness.update(peer)
 
     # The methods of `LayoutHost`, which the layout service calls.
 
@@ -540,12 +474,7 @@ class Membership:
         return self._is_reached
 
     def may_take_part(self) -> bool:
-        # A node with a layout belongs to a cluster, even if no other member has answered since its
-        # start. An operator may remove those that are gone for good.
-        belongs = self._swim.joined or self.layout.version > 0
-        # A node that nobody can reach founds and joins no ring, because it could keep no copies.
-        is_useless = not self.layout.knows(self.name) and self.own.is_shut_out
-        return self._began and not self._trouble and belongs and not is_useless
+        return self.readiness.may_take_part()
 
     def copy_counts(self) -> frozenset[int]:
         return self._buckets.copy_counts(self.ring.copies) if self._buckets.states else frozenset()
@@ -575,19 +504,21 @@ class Membership:
             self.gossip.update_description(**changes)
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
-        self.ring, self.second_ring = self.layouts.ring, self.layouts.second_ring
-        self.peers.use_layout(self.layout)
+        self._use_layout()
         self._tell_ring_watchers()
-        if out and not self._is_out:
-            self._is_out, self.has_handed_over = True, has_handed_over
+        if out and not self.left.called:
+            self.has_handed_over = has_handed_over
             why = (
                 "because it has left. The other members have all its data."
                 if has_handed_over
                 else "because it left or was removed. Others hold its data. But if it was down "
                 "when it was removed, they lack the files that had no other copy."
             )
-            self._trouble = f"{self.name} is not in the ring any more, {why}"
+            self.readiness.trouble = f"{self.name} is not in the ring any more, {why}"
             if is_first(self.name):
-                self._trouble += " To let it join again, set node.data_dir to a new folder."
-            log.info("{why}", why=self._trouble)
-            self._on_left()
+                self.readiness.trouble += (
+                    " To let it join again, set node.data_dir to a new folder."
+                )
+            log.info("{why}", why=self.readiness.trouble)
+            self.gossip.update_description(role=Role.LEAVING)
+            self.left.callback(None)

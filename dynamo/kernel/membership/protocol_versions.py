@@ -7,7 +7,6 @@ publish nothing, and are told apart by their answer in the handshake.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 from twisted.python.failure import Failure
@@ -15,6 +14,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import StorageFault
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import (
@@ -32,8 +32,7 @@ log = make_logger()
 class ProtocolVersions:
     """The versions of this node, called `name`, and of the other members.
 
-    `release` has the oldest and the newest version that this program speaks. `layout()` returns the
-    present layout.
+    `release` has the oldest and the newest version that this program speaks.
     """
 
     def __init__(
@@ -41,9 +40,9 @@ class ProtocolVersions:
         name: str,
         release: tuple[int, int],
         store: ProtocolStore,
-        layout: Callable[[], Layout],
+        layouts: LayoutStore,
     ) -> None:
-        self._name, self.release, self._store, self._layout = name, release, store, layout
+        self._name, self.release, self._store, self._layouts = name, release, store, layouts
         self._raised, known = store.load()
         self._members = known.members
         self.met = known.met
@@ -62,7 +61,7 @@ class ProtocolVersions:
     def _needed(self) -> int:
         """The version that members need now, or `UNKNOWN`. A host with several members raises it
         only while the ring has them."""
-        has_further_members = self._layout().has_further_members
+        has_further_members = self._layouts.layout.has_further_members
         return max(self._raised, HOSTS_AND_FEEDS if has_further_members else UNKNOWN)
 
     @property
@@ -82,7 +81,7 @@ class ProtocolVersions:
     @property
     def has_had_first_release(self) -> bool:
         """True if the first release has founded this cluster, or was a member of it."""
-        layout = self._layout()
+        layout = self._layouts.layout
         # Its layouts have no key. A later one may have their birth as its key.
         lacks_key = layout.version > 0 and layout.shared_key.isdigit()
         return lacks_key or FORWARDED_WRITES in self.met
@@ -93,7 +92,7 @@ class ProtocolVersions:
         A member that is down counts with its last known version. The result is False while that is
         unknown, or while there is no ring. After `raise_oldest(version)` it is always True.
         """
-        layout = self._layout()
+        layout = self._layouts.layout
         if layout is not self._counted:
             self._counted = layout
             common = min(map(self.version_of, layout.names()), default=UNKNOWN)
@@ -102,7 +101,7 @@ class ProtocolVersions:
 
     def members_before(self, version: int) -> list[str]:
         """Return the names of the members of the ring that are not known to speak `version`."""
-        return [name for name in self._layout().names() if self.version_of(name) < version]
+        return [name for name in self._layouts.layout.names() if self.version_of(name) < version]
 
     def version_of(self, name: str) -> int:
         """Return the newest version that a member is known to speak, or `UNKNOWN`."""
@@ -167,7 +166,9 @@ class ProtocolVersions:
         if met != self.met:
             self.met, self._counted = met, None
             self._save()
-        if self.oldest < hello.format <= self.release[1] and self._layout().knows(member.name):
+        if self.oldest < hello.format <= self.release[1] and self._layouts.layout.knows(
+            member.name
+        ):
             with suppress(StorageFault):  # The next handshake tries again.
                 await self.raise_oldest(hello.format)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -14,15 +13,14 @@ from dynamo.kernel.gossip.swim.effects import ExchangeState
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Outcome
-from dynamo.kernel.interfaces import Peer
+from dynamo.kernel.membership.peer_table import Dialer
 
 
 @attrs.define(eq=False)
 class TcpFallback:
     """The questions that gossip asks over peer HTTP, which also work if UDP is blocked."""
 
-    remote: Callable[[str, str], Peer]
-    """Returns a `Peer` for a name and an address."""
+    dialer: Dialer
     timeout: float
     """Limit for one question, in seconds."""
     cluster: str
@@ -43,7 +41,7 @@ class TcpFallback:
 
     async def _probe(self, member: MemberRecord) -> Outcome:
         try:
-            hello = await self.remote(member.name, member.address).hello(self.timeout)
+            hello = await self.dialer.dial(member.name, member.address).hello(self.timeout)
         except PeerUnreachable as error:
             # If the question could not even be sent, nothing listens at the address.
             return "failed" if error.sent else "refused"
@@ -53,7 +51,7 @@ class TcpFallback:
         return "answered" if same else "other"
 
     async def _exchange(self, effect: ExchangeState, state: State) -> State:
-        replica = self.remote(effect.name, effect.address)
+        replica = self.dialer.dial(effect.name, effect.address)
         try:
             body = await replica.exchange_state(encode_state(state), self.timeout)
         except PeerBroke as error:

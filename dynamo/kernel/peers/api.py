@@ -31,17 +31,16 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody, read_all
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.gossip.codec import STATE_BYTES_MAX, BadDatagram
-from dynamo.kernel.interfaces import SpokenVersions
+from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.fences import RequestFences
 from dynamo.kernel.peers.local import LocalReplica, fit_replies
-from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
+from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.ring.layout.layout import are_compatible
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.error_codec import encode_error
 from dynamo.kernel.wire.message import PeerRequest
-from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 
 BATCH_BYTES_MAX = 16 * 1024 * 1024
@@ -50,42 +49,21 @@ BYTES = [(b"Content-Type", b"application/octet-stream")]
 
 
 class PeerApi:
-    """The routes under `/peer/`.
-
-    `hello(asker)` returns this node's `NodeInfo` for the member `asker`.
-    `exchange(state)` takes a peer's member list and returns this node's.
-    `origin()` returns the origin to put on replies, and `heard` takes the origin of each request.
-    `fences` tells which requests their senders have abandoned. Abandoned merges are refused.
-    `layout()` returns this node's layout version and the lowest version that it accepts.
-    `protocol` knows the releases of the members. Without it, all run this one.
-    """
+    """The routes under `/peer/`. `fences` tells which requests their senders have abandoned."""
 
     app = ApiRoutes()
 
     def __init__(
         self,
         local: LocalReplica,
+        me: LocalMember,
         signer: Signer,
         wall_clock: Callable[[], float],
-        hello: Callable[[str], NodeInfo],
-        exchange: Callable[[bytes], bytes],
-        origin: Callable[[], MessageOrigin | None] = lambda: None,
-        heard: Callable[[MessageOrigin], None] = lambda origin: None,
-        fences: RequestFences | None = None,
-        layout: Callable[[], tuple[int, int]] = lambda: (0, 0),
-        protocol: SpokenVersions | None = None,
-        messages: MessageTable = KERNEL_MESSAGES,
+        messages: MessageTable,
+        fences: RequestFences,
     ) -> None:
-        self._requests = messages.requests
-        self._layout, self._protocol = layout, protocol
-        self._fences = fences or RequestFences()
-        self._local = local
-        self._signer = signer
-        self._wall_clock = wall_clock
-        self._hello = hello
-        self._exchange = exchange
-        self._origin = origin
-        self._heard = heard
+        self._local, self._me, self._signer, self._wall_clock = local, me, signer, wall_clock
+        self._requests, self._fences = messages.requests, fences
 
     @app.route("/peer/ops", methods=["POST"])
     async def ops(self, request: Request) -> Answer:
@@ -97,15 +75,15 @@ class PeerApi:
         except PeerBroke as error:
             return json_answer({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
-            self._heard(origin)
-        kinds = set(map(type, ops))
+            self._me.note_origin(origin)
+        kinds = {type(op) for op in ops}
         request.foreground = all(kind.is_foreground for kind in kinds)
         why = self._why_not(origin, kinds)
         if why:
             refused = encode_error(NotReady(why))
-            return Answer(200, [], encode_batch([refused] * len(ops), self._origin()))
+            return Answer(200, [], encode_batch([refused] * len(ops), self._me.origin()))
         replies = fit_replies(await self._local.answer(ops))
-        return Answer(200, [], encode_batch(replies, self._origin()))
+        return Answer(200, [], encode_batch(replies, self._me.origin()))
 
     @app.route("/peer/chunks/<name>", methods=["GET"])
     async def read_chunk(self, request: Request, name: str) -> Answer:
@@ -136,7 +114,7 @@ class PeerApi:
         if body is None:
             return self._stranger()
         try:
-            return Answer(200, BYTES, self._exchange(body))
+            return Answer(200, BYTES, self._me.answer_exchange(body))
         except BadDatagram as bad:
             return json_answer({"error": "bad_state", "detail": bad.reason}, 400)
 
@@ -144,16 +122,17 @@ class PeerApi:
     async def hello(self, request: Request) -> Answer:
         if not self._allowed(request, b""):
             return self._stranger()
-        said = self._hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
+        said = self._me.answer_hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
         return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(said))
 
     def _why_not(self, origin: MessageOrigin | None, kinds: set[type[PeerRequest]]) -> str:
         """Return why the whole batch is refused, or "" if it is accepted."""
-        if origin is not None and self._protocol and self._protocol.is_refused(origin.name):
+        if origin is not None and self._me.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         if any(kind.is_fenced for kind in kinds) and not self._fences.allows(origin):
             return "The sender abandoned this request long ago."
-        (mine, min_layout), theirs = self._layout(), origin.layout if origin is not None else 0
+        mine, min_layout = self._me.layout.version, self._me.min_layout
+        theirs = origin.layout if origin is not None else 0
         if not are_compatible(mine, theirs, min_layout) and any(k.needs_same_ring for k in kinds):
             return f"This node uses layout {mine} of the ring, and the sender uses layout {theirs}."
         return ""
@@ -175,7 +154,7 @@ class PeerApi:
         Members of the first release do not send it.
         """
         is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
-        if is_unchecked and not (self._protocol and self._protocol.has_first_release):
+        if is_unchecked and not self._me.protocol.has_first_release:
             signature = (request.header(ANNOUNCED.lower()) or "").encode("latin-1")
             about = request.method, request.uri, request.body.length
             if not self._signer.verify_announced(self._wall_clock(), signature, *about):

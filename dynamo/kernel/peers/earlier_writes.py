@@ -8,7 +8,6 @@ its trees only when it refuses such writes, and has stored those that it took be
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -32,9 +31,6 @@ class EarlierWrites:
 
     view: ClusterView
     records: RecordStore
-    min_layout: Callable[[], int]
-    """Returns the lowest layout version whose requests this node accepts."""
-
     clock: Any
     _ended: int = 0
     """The latest layout version before which no write can be stored here any more."""
@@ -48,7 +44,7 @@ class EarlierWrites:
     async def wait_for_end(self) -> None:
         """Wait until `may_come` is False. Give up if a member keeps its layout for `PATIENCE_S`."""
         version, until = self.view.layout.version, self.clock.seconds() + PATIENCE_S
-        while self.min_layout() < version:
+        while self.view.min_layout < version:
             if self.clock.seconds() >= until:
                 return
             await deferLater(self.clock, LOOK_S)

@@ -19,6 +19,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
 from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
+from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.http_client import NO_COOKIES, peer_url, secured_address
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.member_certificates import certified_name
@@ -33,23 +34,21 @@ SILENT_S = 1.0
 class PeerLink:
     """The way to the member `name`, which listens at `address` ("host:port").
 
-    `clock` is the reactor, and `wall_clock` returns seconds since the epoch. `timeout` is the usual
-    limit of a request in seconds. `evidence(name, ok)` is called after each request, for failure
-    detection. `is_secured()` returns True if requests go over TLS. Without it, none do.
+    `me` hears the outcome of each request, for failure detection. `PeerClient` explains the rest.
     """
 
     def __init__(
         self,
         name: str,
         address: str,
+        me: LocalMember,
         *,
         http: HTTPClient,
         clock: Any,
         wall_clock: Callable[[], float],
         signer: Signer,
         timeout: float,
-        evidence: Callable[[str, bool], None],
-        is_secured: Callable[[], bool] | None = None,
+        has_tls: bool,
     ) -> None:
         self.name, self.address = name, address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
@@ -57,8 +56,7 @@ class PeerLink:
         self.clock, self._wall_clock = clock, wall_clock
         self._signer = signer
         self._timeout = timeout
-        self._evidence = evidence
-        self._is_secured = is_secured
+        self._me, self._has_tls = me, has_tls
         self._ahead_s = 0.0
         """Seconds by which the peer's clock is ahead of this node's."""
         self._timeouts: TimeoutQueue | None = None
@@ -75,7 +73,7 @@ class PeerLink:
         timeout = self._timeout if timeout is None else timeout
         for is_repeated in (False, True):
             where, headers = self.address, None
-            if self._is_secured is not None and self._is_secured():
+            if self._has_tls and self._me.speaks_tls(self.name):
                 where = self._secured_address
             elif self._signer.signs:
                 headers = self._sign(method.encode(), path.encode(), body)
@@ -87,13 +85,13 @@ class PeerLink:
                 data = await treq.content(response)
             except Exception as error:
                 if timer is not None and not timer.active():
-                    self._evidence(self.name, False)
+                    self._me.report_request(self.name, False)
                     raise PeerUnreachable(self.name, f"said nothing for {timeout:g} s") from error
                 if timer is not None:
                     timer.cancel()
                 raise self._report_fault(error, self.clock.seconds() - began) from error
             timer.cancel()
-            self._evidence(self.name, True)
+            self._me.report_request(self.name, True)
             if response.code != 401:
                 return response.code, data
             if is_repeated or (told := _time_of(response)) is None:
@@ -144,9 +142,9 @@ class PeerLink:
         if isinstance(error, CancelledError):
             # A read is often cancelled because other replicas were faster. That is no fault.
             if waited_s >= SILENT_S:
-                self._evidence(self.name, False)
+                self._me.report_request(self.name, False)
             return PeerUnreachable(self.name, "did not answer before the request was cancelled")
-        self._evidence(self.name, False)
+        self._me.report_request(self.name, False)
         if isinstance(error, ConnectError | ConnectingCancelledError):
             return PeerUnreachable(self.name, "refused the connection", sent=False)
         if isinstance(error, SSL.Error):

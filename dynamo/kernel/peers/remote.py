@@ -16,13 +16,12 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ConnectionLost
 
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
-from dynamo.kernel.interfaces import SpokenVersions
+from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.batch_queue import BatchQueue
-from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
+from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import READS, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import ErrorReply
@@ -33,36 +32,20 @@ REFUSALS = (400, 413)
 
 
 class RemoteReplica:
-    """The stored data of the member at the other end of `link`.
-
-    `origin()` returns what each message says about this node's disk, and `heard` receives what a
-    peer's reply says.
-
-    `filled` is shared by all replicas of this node. It contains every queue that is not empty.
-    `is_slow()` returns True while this node's disk is slow, because the peer's disk is then likely
-    to be slow too. `protocol` knows the peer's version. Without it, the peer has the newest.
-    """
+    """The stored data of the member at the other end of `link`. `PeerClient.dial` makes it."""
 
     def __init__(
         self,
         link: PeerLink,
-        *,
-        origin: Callable[[], MessageOrigin | None] = lambda: None,
-        heard: Callable[[MessageOrigin], None] = lambda origin: None,
-        filled: set[BatchQueue] | None = None,
-        is_slow: Callable[[], bool] = lambda: False,
-        protocol: SpokenVersions | None = None,
-        messages: MessageTable = KERNEL_MESSAGES,
+        me: LocalMember,
+        messages: MessageTable,
+        filled: set[BatchQueue],
+        is_slow: Callable[[], bool],
     ) -> None:
-        self._messages = messages
         self.name, self.address = link.name, link.address
-        self._link = link
-        self._origin = origin
-        self._heard = heard
+        self._link, self._me, self._protocol, self._messages = link, me, me.protocol, messages
         self._queues: dict[Lane, BatchQueue] = {}
-        self._filled = filled
-        self._is_slow = is_slow
-        self._protocol = protocol
+        self._filled, self._is_slow = filled, is_slow
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         if self._is_too_old_for(op.since):
@@ -71,7 +54,7 @@ class RemoteReplica:
 
     def _is_too_old_for(self, version: int) -> bool:
         """Return True if the peer is known to speak only versions before this one."""
-        if version == FORWARDED_WRITES or self._protocol is None:
+        if version == FORWARDED_WRITES:
             return False
         return UNKNOWN < self._protocol.version_of(self.name) < version
 
@@ -138,9 +121,9 @@ class RemoteReplica:
         If the peer refuses the batch, send each half by itself. In the end only the operation
         that the peer cannot take fails, and not the others of its batch.
         """
-        if self._protocol is not None and self._protocol.is_refused(self.name):
+        if self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
-        body = encode_batch(ops, self._origin())
+        body = encode_batch(ops, self._me.origin())
         ask = self._ask if ops[0].is_idempotent else self._link.ask
         code, data = await ask("POST", "/peer/ops", body)
         if code in REFUSALS and len(ops) > 1:
@@ -153,7 +136,7 @@ class RemoteReplica:
             raise PeerBroke(self.name, f"answered {code} to a batch")
         origin, replies = self._messages.replies.open(data)
         if origin is not None:
-            self._heard(origin)
+            self._me.note_origin(origin)
         return replies
 
     async def _ask(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:

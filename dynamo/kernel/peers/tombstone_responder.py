@@ -31,7 +31,6 @@ from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
 GRAVES_MAX = 1024
@@ -53,14 +52,7 @@ class TombstoneResponder:
     wall_ms: Callable[[], int]
     """Return milliseconds since the epoch."""
 
-    origin: Callable[[], MessageOrigin | None]
-    """Return what this node's next request will say of its sender. None while the node has not
-    stored the number of this start yet."""
-
     in_flight: WorkInFlight
-    min_layout: Callable[[], int]
-    """Return the lowest layout version whose requests this node accepts."""
-
     fences: RequestFences = attrs.field(factory=RequestFences)
     reaped: int = 0
     """Tombstones deleted from this disk."""
@@ -84,7 +76,7 @@ class TombstoneResponder:
 
     def _drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
         self._require_same_ring(op.ring, 0)
-        fence = self.origin()
+        fence = self.view.fence()
         if fence is None:
             raise NotReady("This node has just started and cannot number its requests yet.")
         ended = not op.mark or self.in_flight.has_passed(op.mark)
@@ -115,7 +107,7 @@ class TombstoneResponder:
             raise NotReady("The ring is changing.")
         if ring != ring_of(self.view):
             raise NotReady("This node has another list of members.")
-        if self.min_layout() < self.view.layout.version:
+        if self.view.min_layout < self.view.layout.version:
             # A member that has just left the ring is not asked. Its old requests must be refused.
             raise NotReady("Some members may still use an earlier list of members.")
         if number > GRAVES_MAX:

@@ -20,7 +20,7 @@ SIZE_MIN = 1_000_000
 """Fewer bytes than this are not worth a word."""
 
 
-class RingStory:
+class RingNotices:
     """Calls `tell` when a change of the ring begins and ends.
 
     `layout` is the one that the node had when it started.

@@ -11,7 +11,6 @@ import struct
 from collections.abc import Callable
 
 import attrs
-import msgspec
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt
@@ -68,13 +67,7 @@ class RoomStore:
         if space is not None:
             used, free = space.size - space.free, usable_bytes(space)
             self.pace = self.history.disk_pace(self.wall_clock(), used, free)
-
-    def space(self) -> DiskSpace | None:
-        """Return the space of the disk with its pace, or None if it is not known."""
-        space = self.disk.health.space
-        if space is None or self.pace is None:
-            return space
-        return msgspec.structs.replace(space, bytes_per_day=self.pace.bytes_per_day)
+            self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
 
     def note_moving(self) -> None:
         """Note that copies move between nodes now. The next sample stores it."""

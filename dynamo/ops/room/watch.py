@@ -157,7 +157,7 @@ class RoomWatch:
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics of this node's disk, and of the buckets in the whole cluster."""
-        space = self.store.space()
+        space = self.store.disk.health.space_with_pace()
         if space is not None:
             yield Gauge("disk_size_bytes", {(): space.size})
             yield Gauge("disk_free_bytes", {(): usable_bytes(space)})

@@ -25,12 +25,14 @@ from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.kernel.model.record import RETRY_KEY_BYTES
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan
+from dynamo.node.messages import PEER_MESSAGES
 from dynamo.rest.conditional_requests import write_condition
 from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 from dynamo.sim.world.history import etag_of
 from tests.kernel.rebalance.test_disk_recovery import refill
 from tests.support.cluster import TestCluster, ring_of
 from tests.support.links import SILENCE_S, FarPeer
+from tests.support.messages import Loner
 
 STEP_S = 0.5
 """Time in which the nodes do all that they can after a step, also to ask a third owner."""
@@ -52,15 +54,15 @@ class GatedPeer(FarPeer):
         if isinstance(op, Scan):
             return fail(silence)  # Otherwise the next owner is asked only after seconds.
         self._here.reactor.callLater(SILENCE_S, lambda: answer.called or answer.errback(silence))
-        stage.waiting.append(
-            (route, partial(self._arrive, op, self._here.identity.origin(), answer))
-        )
+        stage.waiting.append((route, partial(self._arrive, op, self._here.view.origin(), answer)))
         return answer
 
     def _arrive(self, op, origin, answer):
         """Deliver a request, even if its sender has given up, unless a fence refuses it."""
         there = self._stage.node(self._route[1])
-        api = PeerApi(there.local, None, None, None, None, fences=there.tombstone_responder.fences)
+        api = PeerApi(
+            there.local, Loner(), None, None, PEER_MESSAGES, there.tombstone_responder.fences
+        )
         why = api._why_not(origin, {type(op)})
         if not why and (answer.called or not self._here.alive):
             there.local.call(op).addErrback(lambda failure: failure.trap(DynamoError))

@@ -187,7 +187,7 @@ def test_an_earlier_release_is_refused_only_while_a_host_has_several_members() -
     n2 = cluster.nodes["n2"]
     assert not older.view.joined
     assert n2.view.protocol.is_refused("n3")
-    assert n2.describe().speaks == (HOSTS_AND_FEEDS, SPEAKS[1])
+    assert n2.with_release(n2.identity.info()).speaks == (HOSTS_AND_FEEDS, SPEAKS[1])
     assert n2.engine.view().get("meta", BARRIER) is not None
     assert format_of(n2.engine.view()) == USUAL
 

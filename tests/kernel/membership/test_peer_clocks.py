@@ -14,9 +14,9 @@ from twisted.web.http_headers import Headers
 
 from dynamo.errors import PeerBroke
 from dynamo.kernel.membership.agreed_clock import find_correction
-from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.wire.request_signing import FRESH_S, HEADER, TIME, Signer
+from tests.support.messages import dial
 
 NOW = 1_800_000_000.0
 HOUR_S = 3600.0
@@ -56,17 +56,9 @@ class SignedPeer:
 
 
 def replica(peer: SignedPeer, secret: str = "s", now: float = NOW) -> RemoteReplica:
-    link = PeerLink(
-        "n2",
-        "127.0.0.1:1",
-        http=peer,  # type: ignore[arg-type]
-        clock=Clock(),
-        wall_clock=lambda: now,
-        signer=Signer([secret]),
-        timeout=1.0,
-        evidence=lambda name, ok: None,
+    return dial(
+        "127.0.0.1:1", now, http=peer, reactor=Clock(), signer=Signer([secret]), timeout=1.0
     )
-    return RemoteReplica(link)
 
 
 @pytest.mark.parametrize("off", [-3600.0, 3600.0, 10 * 365 * 86400.0])

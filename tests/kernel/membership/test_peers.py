@@ -4,6 +4,7 @@ exchanged."""
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -128,7 +129,8 @@ class Bench:
         self.settled: list[str] = []
         self.learnt: list[tuple[str, int]] = []
         store = ProtocolStore(self.buckets.engine, self.buckets.committer)
-        protocol, mine = ProtocolVersions("me", SPEAKS, store, Layout), hello("me", "")
+        layouts: Any = SimpleNamespace(layout=Layout())
+        protocol, mine = ProtocolVersions("me", SPEAKS, store, layouts), hello("me", "")
         self.peers = peers = PeerTable("me", protocol, self.clock, self)
         self.handshakes = Handshakes(mine, peers, protocol, self.buckets, self.clock, 1.0, self)
         self.peers.use_layout(LAYOUT)

@@ -131,7 +131,9 @@ def test_a_member_of_an_old_release_that_is_down_counts_as_the_release_of_the_ot
     assert n1.protocol.version_of("n3") == RESERVED_DOTS
     assert not n1.protocol.has_had_first_release
 
-    first = msgspec.structs.replace(n1.describe(), name="n2", speaks=(1, 1), version="")
+    first = msgspec.structs.replace(
+        n1.with_release(n1.identity.info()), name="n2", speaks=(1, 1), version=""
+    )
     cluster.run(n1.protocol.note_hello(MemberRecord("n2", 1, "10.0.0.2:7001"), first))
     assert n1.protocol.members_before(RESERVED_DOTS) == ["n2", "n3"]
     cluster.pass_time(0.1)

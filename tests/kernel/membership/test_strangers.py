@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from dynamo.http.site import site
-from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
 from tests.support.http import Client, Clock, logged_errors
+from tests.support.messages import peer_api
 
 __all__ = ["logged_errors"]
 
@@ -36,8 +36,7 @@ def local() -> Local:
 
 @pytest.fixture
 def client(local: Any) -> Client:
-    nothing: Any = None
-    face = PeerApi(local, MEMBER, lambda: NOW, nothing, nothing)
+    face = peer_api(local, MEMBER, NOW)
     return Client(site(face.app, reactor=Clock(), wall_clock=lambda: NOW, body_limit=1 << 26))
 
 

@@ -11,12 +11,11 @@ from twisted.internet.task import Clock
 
 from dynamo.http.channel import COLLECT_MAX
 from dynamo.http.site import site
-from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.request_signing import Signer
 from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client, multipart, request_bytes
+from tests.support.messages import peer_api
 
 K = "/v1/buckets/b/objects/k"
 LARGE = b"x" * (COLLECT_MAX + 1)
@@ -136,10 +135,9 @@ def test_a_batch_from_a_peer_is_measured_if_clients_wait_for_all_of_it(
 ) -> None:
     """A batch that also has background operations in it is not."""
     local: Any = SlowReplica()
-    nothing: Any = None
     told: list[tuple[float, float]] = []
     clock = Clock()
-    face = PeerApi(local, Signer(()), lambda: 0.0, nothing, nothing)
+    face = peer_api(local)
     faces = site(
         face.app,
         reactor=clock,

@@ -13,7 +13,6 @@ from twisted.internet.task import Clock
 
 from dynamo.http.site import site
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState
 from dynamo.kernel.ring.ring import RingMember
@@ -24,10 +23,10 @@ from dynamo.kernel.wire import control_messages, peer_messages
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.peer_messages import ErrorReply
-from dynamo.kernel.wire.request_signing import Signer
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.http import Client, request_bytes
+from tests.support.messages import Loner, peer_api
 
 BUCKET_ID = b"bucket-1"
 LAYOUT = NONE.found_cluster([RingMember("n1"), RingMember("n2")], 3)
@@ -65,10 +64,7 @@ def sent(
     requests that reached the replica, and the replies. If `theirs` is None, the sender does not say
     who it is."""
     local: Any = Local()
-    nothing: Any = None
-    face = PeerApi(
-        local, Signer(()), lambda: 0.0, nothing, nothing, layout=lambda: (mine, min_layout)
-    )
+    face = peer_api(local, me=Loner(Layout(mine), min_layout))
     client = Client(site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=1 << 20))
     origin = None if theirs is None else MessageOrigin("n2", 1, "b", 1, 1, 1, theirs)
     client.send(request_bytes("POST", "/peer/ops", encode_batch(ops, origin)))

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import NoSuchMember, NotReady, Refused
-from dynamo.kernel.interfaces import Liveness, RingChangeStatus
+from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
 from dynamo.kernel.membership.layout.service import MAY_FOLLOW, Make
 from dynamo.kernel.model.bucket import BucketProperties
@@ -161,8 +163,8 @@ class Deciding:
 def late(asked: str, *layouts: Layout) -> Layout:
     """Return the result of a change of `a` that was asked for under the first of these layouts."""
     deciding: Any = Deciding(*layouts)
-    liveness: dict[str, Liveness] = dict.fromkeys("abcde", "alive")
-    changing = RingChanges(deciding, lambda: liveness, lambda: 1)
+    members = [SimpleNamespace(name=name, liveness="alive") for name in "abcde"]
+    changing = RingChanges(deciding, Mock(members=lambda: members), Mock(copies_wanted=lambda n: 1))
     work = changing.leave() if asked == "leave" else changing.cancel_leave()
     outcome: list[Any] = []
     Deferred.fromCoroutine(work).addBoth(outcome.append)

@@ -25,7 +25,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version
-from dynamo.kernel.wire import error_codec, node_info, peer_messages
+from dynamo.kernel.wire import batches, error_codec, node_info, peer_messages
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.request_signing import FRESH_S, Signer
@@ -274,8 +274,8 @@ def test_a_malformed_batch_is_the_peers_fault(decode: Any) -> None:
                 decode(bad)
         for maybe in (
             noise,
-            peer_messages.ENVELOPE + noise,
-            peer_messages.FORMAT + noise,
+            batches.ENVELOPE + noise,
+            batches.FORMAT + noise,
             data[:at] + noise + data[at:],
         ):
             with suppress(PeerBroke):
@@ -284,7 +284,7 @@ def test_a_malformed_batch_is_the_peers_fault(decode: Any) -> None:
     check()
     for head in (b"", b"\x91\x93\x05\xa0", b"\x91\x94\x02\x80\x90", b"\x91\x93\x02\x80"):
         with pytest.raises(PeerBroke):
-            decode(peer_messages.FORMAT + head + NESTED)
+            decode(batches.FORMAT + head + NESTED)
 
 
 @given(st.binary(max_size=30))

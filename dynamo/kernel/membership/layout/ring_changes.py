@@ -6,14 +6,13 @@ that role first, nothing happens. So a request that arrives late or twice undoes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from typing import Literal
 
 import attrs
 
 from dynamo.errors import Refused
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.interfaces import Liveness
+from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.layout.service import LayoutService, Make
 from dynamo.kernel.ring.layout.change_plan import refusal_reason
 from dynamo.kernel.ring.layout.layout import (
@@ -24,6 +23,7 @@ from dynamo.kernel.ring.layout.layout import (
     with_member,
     without,
 )
+from dynamo.kernel.storage.state.node_state import BucketTable
 
 PATIENCE_S = 5.0
 """Seconds for which a change is tried until a majority of the members agrees."""
@@ -34,10 +34,8 @@ class RingChanges:
     """The `RingChangeControl` of a running node."""
 
     layouts: LayoutService
-    liveness: Callable[[], Mapping[str, Liveness]]
-    """Returns the liveness of each member by name."""
-    copies: Callable[[], int]
-    """Returns the highest number of copies that a bucket asks for."""
+    view: ClusterView
+    buckets: BucketTable
 
     def acked_layout(self, name: str) -> int:
         return self.layouts.acked_layout(name)
@@ -81,8 +79,9 @@ class RingChanges:
                 if not base.in_ring(name):
                     return base.finish()  # The member was leaving, and only the old ring has it.
                 base = base.without_old_ring()
-            copies, me = self.copies(), self.layouts.me.name
-            why = refusal_reason(kind, name, base, self.liveness(), copies, me, force=force)
+            copies, me = self.buckets.copies_wanted(self.view.ring.copies), self.layouts.me.name
+            liveness = {member.name: member.liveness for member in self.view.members()}
+            why = refusal_reason(kind, name, base, liveness, copies, me, force=force)
             if why is not None:
                 raise why
             staying = without(base.next_members, name)

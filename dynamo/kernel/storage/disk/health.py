@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -43,6 +44,8 @@ class DiskHealth:
         self._full_at: float | None = None
         self.space: DiskSpace | None = None
         """The size of the disk and its free space, None if unknown."""
+        self.bytes_per_day: int | None = None
+        """The pace at which the disk fills, if somebody measures it (`dynamo.ops.room.store`)."""
         self.set_aside = SetAside()
         self.limit = ""
         """A sentence if the store cannot grow although the disk has room."""
@@ -75,6 +78,12 @@ class DiskHealth:
         """Note that a part has passed a test that began at the time `since`."""
         if part in self._last and self._last[part][0] < since:
             del self._last[part]
+
+    def space_with_pace(self) -> DiskSpace | None:
+        """Return `space` with the pace at which the disk fills."""
+        if self.space is None or self.bytes_per_day is None:
+            return self.space
+        return replace(self.space, bytes_per_day=self.bytes_per_day)
 
     def note_room(self, space: DiskSpace, restored: int, since: float) -> None:
         """Note that the disk can be written, and how much space it has.

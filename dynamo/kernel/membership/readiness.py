@@ -1,0 +1,182 @@
+"""The conditions under which a node serves requests.
+
+- A node serves once it knows the layout and has an actor, the name in the dots of its writes.
+  Before that it must have asked every live member. A member that appears later does not interrupt
+  it.
+- A new data directory gets an actor that no member has seen under the node's name. So the node
+  waits for the answers of all live members first.
+- A node that knows that it has missed a change of buckets or keys serves no client until it has
+  caught up (`dynamo.kernel.membership.own_health`).
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted.internet.defer import Deferred
+
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.gossip.udp import GossipProtocol
+from dynamo.kernel.hosts import host_of, is_first
+from dynamo.kernel.membership.actor_allocation import ActorAllocator
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.layout.service import LayoutService
+from dynamo.kernel.membership.own_health import OwnHealth
+from dynamo.kernel.membership.peer_table import PeerState
+from dynamo.kernel.membership.rollback_detection import RollbackDetector
+from dynamo.kernel.model.actors import random_epoch
+from dynamo.log import make_logger
+from dynamo.text.phrases import spoken_names
+
+SEEDS_S = 10.0
+"""Seconds that the only member of a ring waits for its seeds after a start. Then it goes on alone,
+because the seeds may be gone for good."""
+
+log = make_logger()
+
+
+class Readiness:
+    """The way of one process from its start to serving."""
+
+    trouble = ""
+    """The reason why this node serves no more requests for good, or ""."""
+
+    contended = ""
+    """A sentence that says that another live node has this node's name, or ""."""
+
+    _began = _stopped = _is_alone = False
+
+    def __init__(
+        self,
+        identity: NodeIdentity,
+        swim: SwimMachine,
+        gossip: GossipProtocol,
+        layouts: LayoutService,
+        own: OwnHealth,
+        rng: Random,
+    ) -> None:
+        self._identity, self._swim, self._gossip, self._rng = identity, swim, gossip, rng
+        self._layouts, self._own, self._peers, self._name = layouts, own, own.peers, own.name
+        self._node_state, clock = identity.node_state, identity.clock
+        self._actors = ActorAllocator(
+            self._node_state, identity.config, clock, self._actor_chosen, rng
+        )
+        opened = identity.origin(layouts.acked_version)
+        self.rollback = RollbackDetector(opened, clock, self._start_actor_epoch)
+
+    def start(self) -> None:
+        """Begin to look whether this node can serve. Gossip must have started."""
+        self.update()
+        self._layouts.start()
+        if self._layouts.layout.names() == (self._name,):
+            self._identity.clock.callLater(SEEDS_S, self._go_on_alone)
+
+    def stop(self) -> None:
+        self._stopped = True
+        self._layouts.stop()
+
+    @property
+    def joined(self) -> bool:
+        """True if this node may serve requests."""
+        if self._own.reminded_at is not None and self._own.why_behind(self._layouts.layout):
+            return False
+        is_ready = self._began and not self.trouble and self._layouts.is_current
+        return is_ready and self._layouts.layout.version > 0
+
+    def why_not_joined(self) -> str:
+        """Return one sentence that says what this node waits for, or ""."""
+        if self.trouble:
+            return self.trouble
+        if self.joined:
+            return ""
+        if why := self._own.why_behind(self._layouts.layout):
+            return why
+        if self.contended and not self._swim.joined:
+            return self.contended
+        if not (is_first(self._name) or self._swim.joined or self._layouts.layout.version):
+            return (
+                f"This process waits until {host_of(self._name)} has found its cluster, and all "
+                "members run this release."
+            )
+        if why := self._actors.fault.why:
+            return f"{self._name} cannot store its own state, so it cannot join. {why}"
+        if self._began and not self._layouts.layout.version:
+            if self._own.is_shut_out:
+                return f"TCP connections to {self._swim.me.address} fail, so {self._name} waits."
+            absent = self._peers.absent_cluster()
+            if absent:
+                verb = "belongs" if len(absent) == 1 else "belong"
+                return (
+                    f"{spoken_names(absent)} {verb} to this cluster and must answer first. If a "
+                    "node is gone for good, start an empty one with its name."
+                )
+            return "No cluster exists yet. The live node whose name comes first will found it."
+        return self._peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
+
+    def may_take_part(self) -> bool:
+        """Return True if this node may propose layouts."""
+        # A node with a layout belongs to a cluster, even if no other member has answered since its
+        # start. An operator may remove those that are gone for good.
+        belongs = self._swim.joined or self._layouts.layout.version > 0
+        # A node that nobody can reach founds and joins no ring, because it could keep no copies.
+        is_useless = not self._layouts.layout.knows(self._name) and self._own.is_shut_out
+        return self._began and not self.trouble and belongs and not is_useless
+
+    def update(self, peer: PeerState | None = None) -> None:
+        """Bring this node closer to serving, after news about `peer`, or about any member if None.
+
+        This may choose its actor or start a new actor epoch.
+        """
+        learnt = [peer] if peer is not None else self._peers.by_name.values()
+        for hello in (hellos := [known.info for known in learnt if known.info is not None]):
+            self._actors.note(hello.name, hello.actor)
+        if self._node_state.actor:
+            somewhere = self._swim.joined or self._peers.by_name or self._is_alone
+            began = self._began
+            ready = began or (
+                somewhere
+                and self._peers.all_running(lambda known: known.asked)
+                and not self._peers.release_problem()
+            )
+            all_said = not self._is_alone and self._peers.all_running(lambda k: not k.silent)
+            silent = ready and not began and not all_said
+            if self.rollback.renew_epoch_if_reset(hellos, self.update, silent=bool(silent)):
+                return
+            if ready:
+                self._began = True
+                if not began or not self._layouts.layout.version:
+                    self._layouts.check_soon()
+        elif self._swim.joined and not self.trouble and self._peers.have_all_told():
+            # If the layout already has a member of this name, its old disk was lost, and the data
+            # on it must be copied back. Without buckets there is no data.
+            lost = self._layouts.layout.knows(self._name) and bool(self._identity.buckets.states)
+            self._actors.draw(self._peers.infos(), refill=lost)
+
+    def _go_on_alone(self) -> None:
+        self._is_alone = True
+        self._actor_chosen()
+
+    def _actor_chosen(self) -> None:
+        if not self._stopped:
+            self.update()
+
+    def _start_actor_epoch(self, sure: bool) -> Deferred[None]:
+        """Start an actor epoch with a random number, so that no dot is used twice.
+
+        If `sure`, the disk was certainly rolled back to an earlier state. Then the node also
+        recovers the lost data from other owners. It records that it may have forgotten promises
+        about the next layout. The Deferred fires when the epoch is on disk.
+        """
+        actor_epoch = random_epoch(self._rng)
+        if sure:
+            self._identity.layout_store.forget().addErrback(
+                lambda f: log.error(
+                    "This node may have forgotten votes on the layout, and cannot store that: {f}",
+                    f=f.value,
+                )
+            )
+        # The incarnation was rolled back too, so peers would refuse requests that carry it as too
+        # old. A change of the member record makes gossip claim a higher one.
+        begun = self._node_state.start_actor_epoch(actor_epoch, refill=sure)
+        meta = self._identity.meta() + b"%d" % actor_epoch
+        return begun.addCallback(lambda _: self._gossip.update_description(meta=meta))

@@ -1,0 +1,62 @@
+"""The notices of this node and of all others, as events for clients.
+
+They are kept in memory. After a restart a node has those that the others still report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+
+import msgspec
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.kernel.events import NoticeReport
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.ops.cluster.host_status import host_statuses
+from dynamo.ops.events.event_log import EventLog
+from dynamo.ops.events.events_api import NoticeJson
+from dynamo.ops.events.repeats import Repeats
+from dynamo.ops.events.ring_notices import RingNotices
+from dynamo.rest.object_response import timestamp
+
+
+class ClusterNotices:
+    """Adds the notices of all nodes to `events`, and tells the changes of the ring."""
+
+    def __init__(self, view: Membership, clock: IReactorTime) -> None:
+        self.events = EventLog()
+        self._view, self._clock = view, clock
+        self._heard: dict[str, tuple[str, int]] = {}
+        """By member, the run of its process and the number of its last report that was heard."""
+        self._repeats = Repeats()
+        self._ring_notices = RingNotices(view.identity.journal.tell, view.layout)
+        view.identity.journal.watchers.append(partial(self._add, view.name))
+        view.watch_ring(self._follow_ring)
+
+    def hear(self, infos: Iterable[NodeInfo]) -> None:
+        """Add what other nodes have reported since the last call."""
+        for info in infos:
+            boot, number = self._heard.get(info.name, ("", 0))
+            for report in info.happened:
+                if boot != info.boot or report.number > number:
+                    self._add(info.name, report)
+            if info.happened:
+                self._heard[info.name] = (info.boot, info.happened[-1].number)
+
+    def _add(self, reporter: str, report: NoticeReport) -> None:
+        if self._repeats.is_repeat(reporter, report):
+            return
+        told = NoticeJson(timestamp(int(report.at * 1000)), report.node, report.kind, report.text)
+        self.events.add_notice("happened", msgspec.json.encode(told), report.at)
+
+    def _follow_ring(self) -> None:
+        view, ring = self._view, self._view.ring
+        if view.layout is self._ring_notices.layout:
+            return
+        owned = ring.partitions_owned(view.name) if ring.has_member(view.name) else 0
+        copy_bytes = view.identity.records.totals()[1] / owned if owned else 0.0
+        dead = [m.name for m in host_statuses(view.members()) if m.liveness in ("dead", "left")]
+        rings = ring, view.second_ring
+        self._ring_notices.follow(view.layout, self._clock.seconds(), rings, copy_bytes, dead)
