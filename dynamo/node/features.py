@@ -29,6 +29,8 @@ from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reading import FeedReader
 from dynamo.features.feed.responder import FeedResponder
 from dynamo.features.feed.waiting import Waiters
+from dynamo.features.first_release.responder import FirstReleaseRequests
+from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.mirrors.mirrors_api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
@@ -50,7 +52,11 @@ from dynamo.ops.cluster.host_status import host_statuses
 
 def build_seams(config: Config, env: Environment) -> Seams:
     """Return the features' arguments for the kernel. Raise `ConfigError`."""
-    return Seams(audit=build_audit(config, env.wall_clock), messages=PEER_MESSAGES)
+    return Seams(
+        audit=build_audit(config, env.wall_clock),
+        messages=PEER_MESSAGES,
+        older_members=FirstRelease,
+    )
 
 
 class Features:
@@ -59,6 +65,8 @@ class Features:
     def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
         self._kernel, self._preparation = kernel, preparation
         config, env, coordinator = preparation.config, kernel.env, kernel.coordinator
+        forwarded = FirstReleaseRequests(coordinator.writer, coordinator.buckets)
+        kernel.replica.local.handlers.update(forwarded.handlers())
         self.changes = _build_feed(kernel)
         self.deliveries = _build_deliveries(kernel, config, self.changes)
         env.metrics.add_gauges(partial(delivery_readings, self.deliveries))

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
+from dynamo.features.first_release.tokens import UNSIGNED_FORMAT
 from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -19,7 +20,7 @@ PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
 WITHIN_A_HOST = "dynamo.features.multicore.passing.link"
 """Its messages go only between processes of one release."""
 FIRST_BYTES = {
-    "context_token": ("dynamo.kernel.wire.context_token", "FORMAT", "UNSIGNED_FORMAT"),
+    "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),
     "gossip_codec": ("dynamo.kernel.gossip.codec", "VERSION"),
     "peer_messages": ("dynamo.kernel.wire.batches", "FORMAT", "ENVELOPE"),
     "row_codec": ("dynamo.kernel.wire.row_codec", "FORMAT"),
@@ -42,6 +43,7 @@ def encoded_structs() -> list[type[msgspec.Struct]]:
 def describe_formats() -> set[str]:
     """Return a line for each table, first byte, tag, field, and value of an enum."""
     lines = {f"table {name}" for name in TABLES}
+    lines.add(f"context_token.UNSIGNED_FORMAT is byte {UNSIGNED_FORMAT}")
     for name, (module, *constants) in FIRST_BYTES.items():
         for constant, value in vars(import_module(module)).items():
             if constant in constants or constant.endswith("_FORMAT"):

@@ -9,8 +9,8 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import NotReady
-from dynamo.features.first_release.forwarding import FORWARD_S
 from dynamo.features.first_release.messages import BucketMake, Coordinate, CoordinateReply
+from dynamo.features.first_release.service import FORWARD_S
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.write_order import WriteOrder

@@ -23,7 +23,7 @@ from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import notice_copy
 from dynamo.kernel.storage.state.protocol_store import ProtocolStore
-from dynamo.kernel.wire.protocol import SPEAKS
+from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
 
 PEER_TIMEOUT_S = 1.0
@@ -66,9 +66,11 @@ class ClusterParts:
             has_tls=self.tls is not None and not cluster.sends_open,
             is_slow=lambda: storage.disk.preloader.is_needed,
         )
-        self.identity = self._build_identity()
+        self.identity = self._build_identity(seams)
         self.protocol = self.identity.protocol
         self.view = self._build_view()
+        make_older = seams.older_members
+        self.older = None if make_older is None else make_older(self.view, env.reactor)
         self.agreed_clock = AgreedClock(self.view.peers, env.reactor, env.wall_clock)
         notice_copy(storage.engine, settings.node.data_dir, env.rng)
         self.ring_changes = RingChanges(self.view.layouts, self.view, storage.buckets)
@@ -77,8 +79,10 @@ class ClusterParts:
         """Return the agreed time in milliseconds since the epoch."""
         return int(self.agreed_clock() * 1000)
 
-    def _build_identity(self) -> NodeIdentity:
+    def _build_identity(self, seams: Seams) -> NodeIdentity:
         settings, env, storage = self._settings, self._env, self._storage
+        oldest, newest = self.speaks
+        speaks = (oldest if seams.older_members else max(oldest, RESERVED_DOTS), newest)
         versions = ProtocolStore(storage.engine, storage.committer)
         return NodeIdentity(
             config=settings,
@@ -95,9 +99,7 @@ class ClusterParts:
             metrics=env.metrics,
             journal=env.journal,
             disk_health=storage.disk.health,
-            protocol=ProtocolVersions(
-                settings.node.name, self.speaks, versions, storage.layout_store
-            ),
+            protocol=ProtocolVersions(settings.node.name, speaks, versions, storage.layout_store),
         )
 
     def _build_view(self) -> Membership:

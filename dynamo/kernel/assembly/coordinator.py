@@ -9,7 +9,6 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo.features.encryption.service import Encryption
-from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
@@ -69,6 +68,7 @@ def build_coordinator(
         owners_with_missed_writes=replica.read_dependencies.owners_with_missed_writes,
         doubtful_buckets=storage.buckets.doubtful,
         is_listened=is_listened,
+        older=cluster.older,
         **timing,
     )
     buckets = BucketCoordinator(
@@ -79,6 +79,7 @@ def build_coordinator(
         limits=_bucket_limits(settings),
         rng=rng,
         tell=env.journal.tell,
+        older=cluster.older,
         **timing,
     )
     _answer(replica.local, writer, buckets)
@@ -94,7 +95,7 @@ def build_coordinator(
         repairer=ReadRepair(in_flight=records.in_flight, **asking),
         bodies=_bodies(settings, view, clock, rng, budget),
         lister=Lister(view=view, clock=clock, read=reader.read_stripped),
-        tokens=tokens_of_cluster(secrets, view),
+        tokens=tokens_of_cluster(secrets, view, cluster.older),
         encryption=Encryption(SealingKeys(buckets, secrets, env.random_bytes), env.random_bytes),
     )
 
@@ -133,6 +134,5 @@ def _answer(local: LocalReplica, writer: WriteCoordinator, buckets: BucketCoordi
     """Let peers reserve dots, change buckets and keep chunks on this node."""
     local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
     local.handlers.update(buckets.handlers())
-    local.handlers.update(FirstReleaseRequests(writer, buckets).handlers())
     keeper = ChunkKeeper(writer.replication.records, writer.clock)
     local.handlers.update(keeper.handlers())

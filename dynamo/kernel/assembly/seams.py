@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import attrs
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.site import Audit
+from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
 
@@ -17,3 +22,6 @@ class Seams:
 
     messages: MessageTable = KERNEL_MESSAGES
     """The messages between nodes."""
+
+    older_members: Callable[[ClusterView, IReactorTime], OlderMembers] | None = None
+    """The class that lets the node work with members of the first release."""

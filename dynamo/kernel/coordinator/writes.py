@@ -25,13 +25,9 @@ from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, StorageFault, StorageFull
-from dynamo.features.first_release.forwarding import (
-    forward_or_reserve,
-    has_later_fields,
-    require_later_release,
-)
 from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.coordinator.client_retries import ClientRetries
+from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
@@ -80,6 +76,7 @@ class WriteCoordinator:
     """The ids of the buckets that an earlier deletion may still end."""
     is_listened: Callable[[bytes], bool] = lambda bucket_id: False
     """A function that returns True for the id of a bucket whose feed somebody reads."""
+    older: OlderMembers | None = None
     retries: ClientRetries = attrs.field(init=False)
     _lateness: TimeoutQueue = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
@@ -100,8 +97,8 @@ class WriteCoordinator:
         the client repeats a write that a newer one has replaced.
         """
         replication, quorum = self.replication, order.quorum
-        if has_later_fields(order):
-            await require_later_release(replication.view.protocol, "this kind of file")
+        if self.older is not None and self.older.would_damage(order):
+            await self.older.shut_out("this kind of file")
         stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
         since = replication.in_flight.enter()
         try:
@@ -246,7 +243,11 @@ class WriteCoordinator:
         """
         view = self.replication.view
         reserve = partial(self._reserve, stamp=stamp, refusal=refusal)
-        found = await forward_or_reserve(view, self.clock, order, names, stamp, reserve)
+        found = await (
+            reserve(order, names)
+            if self.older is None
+            else self.older.forward_or_reserve(order, names, stamp, reserve)
+        )
         if isinstance(found, WriteResult):
             return found
         node, reserved = found

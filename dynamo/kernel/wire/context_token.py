@@ -5,9 +5,6 @@ The signature is a keyed BLAKE2b hash (RFC 7693) of the context, the bucket id a
 
 Only members know the signing key. So clients cannot claim counters that no node has given out.
 Records would keep such counters for ever, because a merge takes the higher counter.
-
-The first release has tokens with a hash of 8 bytes and without a key. Clients may keep them for
-ever, so a cluster that has run this release goes on to accept them.
 """
 
 from __future__ import annotations
@@ -17,6 +14,7 @@ import binascii
 import hashlib
 import hmac
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,9 +23,6 @@ from dynamo.kernel.model.record import Context
 
 FORMAT = 2
 """First byte of each signed token."""
-
-UNSIGNED_FORMAT = 1
-"""First byte of a token of the first release."""
 
 COUNTER_LIMIT = 2**63
 """All counters are lower than this."""
@@ -38,7 +33,6 @@ ACTORS_MAX = 1024
 ACTOR_CHARS_MAX = 256
 TOKEN_CHARS_MAX = 16384
 _SIGNATURE_BYTES = 16
-_HASH_BYTES = 8
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(dict[str, int])
@@ -49,22 +43,44 @@ def signing_key(secret: bytes) -> bytes:
     return hashlib.blake2b(secret, digest_size=32, person=b"context key").digest()
 
 
+def signing_keys(secrets: Sequence[str | None]) -> list[bytes | None]:
+    """Return the key of each secret. None stands for the random key that the layout contains, so
+    that both count while a cluster is given a secret."""
+    return [None if secret is None else signing_key(secret.encode()) for secret in secrets]
+
+
+class Seal(NamedTuple):
+    """A way to sign tokens: their first byte, the key, and the bytes of the signature."""
+
+    form: int
+    secret: bytes
+    size: int = _SIGNATURE_BYTES
+
+    def head(self, packed: bytes, bucket_id: bytes, key: str) -> bytes:
+        """Return the bytes that come before the context `packed` in a token for this file."""
+        # The length separates the bucket id from the key, so two files never give the same bytes.
+        signed = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0" + packed
+        said = hashlib.blake2b(signed, key=self.secret, digest_size=self.size, person=b"context")
+        return bytes((self.form,)) + said.digest()
+
+
 class ContextTokens:
     """Makes and checks the context tokens of one cluster.
 
     `keys()` returns the signing keys that all members share. The first one signs, and all of them
-    are accepted. So a secret can be changed one node at a time. `gives_unsigned()` and
-    `takes_unsigned()` say whether tokens of the first release are made, and whether they count.
+    are accepted. So a secret can be changed one node at a time.
     """
 
-    def __init__(
-        self,
-        keys: Callable[[], Sequence[bytes]],
-        gives_unsigned: Callable[[], bool] = lambda: False,
-        takes_unsigned: Callable[[], bool] = lambda: False,
-    ) -> None:
+    def __init__(self, keys: Callable[[], Sequence[bytes]]) -> None:
         self._keys = keys
-        self._gives_unsigned, self._takes_unsigned = gives_unsigned, takes_unsigned
+
+    def own_seal(self) -> Seal:
+        """Return the way in which this node signs tokens now."""
+        return Seal(FORMAT, self._keys()[0])
+
+    def accepted_seals(self) -> list[Seal]:
+        """Return the ways in which a valid token may be signed."""
+        return [Seal(FORMAT, key) for key in self._keys()]
 
     def encode(self, context: Context, bucket_id: bytes, key: str) -> str:
         """Return a token for `context`.
@@ -72,11 +88,7 @@ class ContextTokens:
         It is valid only for this key in the bucket with this id.
         """
         packed = _encoder.encode(dict(context))
-        if self._gives_unsigned():
-            raw = bytes((UNSIGNED_FORMAT,)) + _sign(b"", packed, bucket_id, key, _HASH_BYTES)
-        else:
-            raw = bytes((FORMAT,)) + _sign(self._keys()[0], packed, bucket_id, key)
-        raw += packed
+        raw = self.own_seal().head(packed, bucket_id, key) + packed
         return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
     def decode(self, token: str, bucket_id: bytes, key: str) -> dict[str, int]:
@@ -90,14 +102,11 @@ class ContextTokens:
             raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
         except (binascii.Error, ValueError):
             raise _bad("The context is not valid. This cluster did not give it out.") from None
-        size, secrets = _SIGNATURE_BYTES, self._keys() if raw[:1] == bytes((FORMAT,)) else ()
-        if raw[:1] == bytes((UNSIGNED_FORMAT,)) and self._takes_unsigned():
-            size, secrets = _HASH_BYTES, [b""]
-        signature, packed = raw[1 : 1 + size], raw[1 + size :]
-        if not any(
-            hmac.compare_digest(signature, _sign(secret, packed, bucket_id, key, size))
-            for secret in secrets
-        ):
+        for seal in self.accepted_seals():
+            head, packed = raw[: 1 + seal.size], raw[1 + seal.size :]
+            if hmac.compare_digest(head, seal.head(packed, bucket_id, key)):
+                break
+        else:
             raise _bad(
                 "This cluster did not give out the context for this file, or it is damaged. Read "
                 "the file again and send the context of that answer."
@@ -112,15 +121,6 @@ class ContextTokens:
         ):
             raise _bad("The context contains an impossible counter.")
         return context
-
-
-def _sign(
-    secret: bytes, packed: bytes, bucket_id: bytes, key: str, size: int = _SIGNATURE_BYTES
-) -> bytes:
-    # The length separates the bucket id from the key, so that two files never give the same bytes.
-    place = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0"
-    said = hashlib.blake2b(place + packed, key=secret, digest_size=size, person=b"context")
-    return said.digest()
 
 
 def _bad(detail: str) -> BadRequest:

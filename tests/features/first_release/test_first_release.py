@@ -3,14 +3,17 @@ others take for an old one. tests/live/test_upgrade.py has real ones."""
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
+from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.features.first_release.messages import BucketMake, Coordinate
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
+from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS, SPEAKS
 from tests.support.cluster import TestCluster
 from tests.support.messages import decode_ops
 
@@ -92,3 +95,11 @@ def test_unsigned_tokens_are_given_until_the_upgrade_ends_and_taken_for_ever() -
     assert tokens.decode(signed, *place) == tokens.decode(TOKEN, *place) == {"n1": 7}
     with pytest.raises(BadRequest):
         tokens.decode(TOKEN, b"12345678", "other")
+
+
+def test_a_kernel_without_this_feature_refuses_the_first_release() -> None:
+    with patch("dynamo.node.features.FirstRelease", None):
+        n1 = TestCluster(1).nodes["n1"]
+    first = replace(n1.identity.info(), speaks=(FORWARDED_WRITES, FORWARDED_WRITES), version="")
+    assert n1.protocol.release == (RESERVED_DOTS, SPEAKS[1])
+    assert "which is too old" in n1.protocol.why_unlike(first, "0.4.0")

@@ -36,6 +36,7 @@ from dynamo.errors import (
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.buckets.bucket_turns import BucketTurns, Derive
 from dynamo.kernel.coordinator.client_left import never_leaves, require_client
+from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, tell_nobody
@@ -80,6 +81,7 @@ class BucketCoordinator:
     limits: BucketLimits
     rng: Random
     tell: Tell = tell_nobody
+    older: OlderMembers | None = None
     register: BucketRegister = attrs.field(init=False)
     turns: BucketTurns = attrs.field(init=False)
 
@@ -89,6 +91,7 @@ class BucketCoordinator:
             self.buckets,
             self.clock,
             lambda stamp: self.hybrid.observe(self.wall_ms(), stamp),
+            self.older,
         )
         self.turns = BucketTurns(
             self.view, self.register, self.clock, self.hybrid, self.wall_ms, self.rng

@@ -20,7 +20,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
-from dynamo.features.first_release.forwarding import fit_bucket
+from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
@@ -62,6 +62,11 @@ class BucketRegister:
     observe: Callable[[int], object]
     """Called with the stamps of the members that were asked, for the hybrid clock. So a bucket that
     is made now has a later stamp than the files of the one before."""
+    older: OlderMembers | None = None
+
+    async def fit(self, known: Bucket, wanted: Bucket) -> Bucket:
+        """Return the state `wanted`, which follows `known`, in a form that all members can keep."""
+        return wanted if self.older is None else await self.older.fit_bucket(known, wanted)
 
     async def latest(self, name: str, until: float, *, asks_all: bool = False) -> Bucket:
         """Return the latest state of a bucket. By then most members know this state.
@@ -119,7 +124,7 @@ class BucketRegister:
         Return when most members of the ring have it on disk, and every other member that is up has
         it or was reminded to catch up. Raises `QuorumNotMet` at `until`, in seconds of the clock.
         """
-        bucket = await fit_bucket(self.view.protocol, self.buckets.get(bucket.name), bucket)
+        bucket = await self.fit(self.buckets.get(bucket.name), bucket)
         self._require_time(bucket, until)
         poll = _Poll(self.clock)
         lacking = await self._tell_most(bucket, poll, until)

@@ -23,7 +23,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
-from dynamo.features.first_release.forwarding import fit_bucket
 from dynamo.kernel.coordinator.buckets.bucket_register import BucketRegister
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, Claims
@@ -74,7 +73,7 @@ class BucketTurns:
         async def follow(state: Bucket, stamp: int) -> Bucket:
             if not state.is_there or state.generation != first.generation:
                 raise NoSuchBucket(first.name)
-            wanted = await fit_bucket(self.view.protocol, state, await derive(state, stamp))
+            wanted = await self.register.fit(state, await derive(state, stamp))
             # A request that has overtaken this one may still undo what this one has sent.
             return wanted.restamp(sent, stamp)
 
@@ -88,7 +87,7 @@ class BucketTurns:
                 return wanted
             claim = BucketClaim(TURN_MARK + known.name, known.revision, request)
             if await self.claim(known.name, claim) is not None:
-                turn = await fit_bucket(self.view.protocol, known, known.with_turn(stamp))
+                turn = await self.register.fit(known, known.with_turn(stamp))
                 base = await self.register.spread(turn, until)
                 if base.last_turn <= stamp:
                     wanted = await follow(base, stamp)

@@ -1,0 +1,43 @@
+"""The context tokens of the first release, which have a hash of 8 bytes without a key.
+
+A node gives them out while such a member is in the ring. Clients may keep them for ever, so a
+cluster that has run this release goes on to accept them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dynamo.features.first_release.members import first_release_members
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.wire.context_token import ContextTokens, Seal, signing_keys
+from dynamo.kernel.wire.protocol import RESERVED_DOTS
+
+UNSIGNED_FORMAT = 1
+"""First byte of such a token."""
+
+_UNSIGNED = Seal(UNSIGNED_FORMAT, b"", 8)
+
+
+class CompatibleTokens(ContextTokens):
+    """The tokens of a cluster that may have run the first release."""
+
+    def __init__(self, secrets: Sequence[str | None], view: ClusterView) -> None:
+        keys, self._view = signing_keys(secrets), view
+        super().__init__(lambda: [k for key in keys for k in ([key] if key else self._shared())])
+
+    def own_seal(self) -> Seal:
+        return _UNSIGNED if first_release_members(self._view.protocol) else super().own_seal()
+
+    def accepted_seals(self) -> list[Seal]:
+        seals = super().accepted_seals()
+        return [*seals, _UNSIGNED] if self._view.protocol.has_had_first_release else seals
+
+    def _shared(self) -> list[bytes]:
+        """Return the keys of the layout. Members that ran the first release lack its random one."""
+        layout, protocol = self._view.layout, self._view.protocol
+        if not layout.key or not protocol.has_had_first_release:
+            return [layout.shared_key]
+        births = [b"%d" % birth for birth in (layout.birth, *layout.former_births)]
+        is_first = RESERVED_DOTS not in protocol.met
+        return [*births, layout.key] if is_first else [layout.key, *births]
