@@ -20,10 +20,12 @@ from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.setup import AccessSetup, tell_cluster
 from dynamo.features.bucket_settings.api import SettingsApi
+from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
 from dynamo.features.deliveries.outbound import Outbound
 from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reading import FeedReader
@@ -35,14 +37,20 @@ from dynamo.features.mirrors.mirrors_api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.features.object_lock.buckets import BucketLocks
+from dynamo.features.quotas.service import Quotas
 from dynamo.features.restore.api import RestoreApi
+from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.features.versioning.api import VersionsApi
+from dynamo.features.versioning.service import VersionedFiles
 from dynamo.features.webhooks.sending import Webhooks
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Audit
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.log import LogFile
@@ -56,6 +64,20 @@ def build_seams(config: Config, env: Environment) -> Seams:
         audit=build_audit(config, env.wall_clock),
         messages=PEER_MESSAGES,
         older_members=FirstRelease,
+        coordinator=partial(_build_coordinator_seams, config, env),
+    )
+
+
+def _build_coordinator_seams(
+    config: Config, env: Environment, replicas: Replicas
+) -> CoordinatorSeams:
+    sealing = SealingKeys(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
+    return CoordinatorSeams(
+        versioned=VersionedFiles(replicas),
+        conditional=ConditionalWriter(replicas),
+        quotas=Quotas(replicas.totals),
+        locks=BucketLocks(),
+        cipher=Encryption(sealing, env.random_bytes),
     )
 
 
@@ -67,6 +89,8 @@ class Features:
         config, env, coordinator = preparation.config, kernel.env, kernel.coordinator
         forwarded = FirstReleaseRequests(coordinator.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(forwarded.handlers())
+        assert isinstance(coordinator.seams.cipher, Encryption)
+        self.encryption = coordinator.seams.cipher
         self.changes = _build_feed(kernel)
         self.deliveries = _build_deliveries(kernel, config, self.changes)
         env.metrics.add_gauges(partial(delivery_readings, self.deliveries))

@@ -98,7 +98,10 @@ class Node(Service):
         self.local, self.upkeep, self.changing = replica.local, replica.upkeep, cluster.ring_changes
         self.tombstone_responder, self.metrics = replica.tombstone_responder, kernel.env.metrics
         self.changes, self.deliveries = self.features.changes, self.features.deliveries
-        self.access_setup, self.defaults = self.features.access_setup, kernel.coordinator.defaults
+        self.access_setup, self.defaults = (
+            self.features.access_setup,
+            kernel.coordinator.buckets.defaults,
+        )
 
     def _build_servers(self) -> None:
         kernel, features, env = self.kernel, self.features, self._env

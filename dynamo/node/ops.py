@@ -49,7 +49,7 @@ class Ops:
         self.self_check = SelfCheck(
             config,
             cluster.identity,
-            kernel.coordinator.defaults,
+            kernel.coordinator.buckets.defaults,
             cluster.view,
             storage.disk,
             kernel.background,

@@ -166,7 +166,7 @@ MUTANTS = (
         ("I12", "I3"),
         (
             Edit(
-                "dynamo.kernel.coordinator.listing:MergedScan.next",
+                "dynamo.kernel.coordinator.scans:MergedScan.next",
                 "record = record.merge(known, latest=self.latest)",
                 "pass",
             ),
@@ -178,7 +178,7 @@ MUTANTS = (
         ("I12", "I9"),
         (
             Edit(
-                "dynamo.kernel.coordinator.listing:NodeScan.fetch",
+                "dynamo.kernel.coordinator.scans:NodeScan.fetch",
                 "if lacking:",
                 "if False:",
             ),

@@ -236,7 +236,7 @@ MUTANTS = (
         "A read shows a version that too few owners have.",
         "read_meets_a_write_that_reached_one_owner",
         Edit(
-            "dynamo.kernel.coordinator.coordinator:Coordinator._bring_up_to_date",
+            "dynamo.kernel.coordinator.replicas:Replicas._bring_up_to_date",
             "quorum.is_exact",
             "False",
         ),
@@ -246,7 +246,7 @@ MUTANTS = (
         "With versioning, a read shows a version that too few owners have.",
         "read_meets_a_write_that_reached_one_owner",
         Edit(
-            "dynamo.features.versioning.reader:FileVersions.newest",
+            "dynamo.features.versioning.reader:find_newest",
             "[] if quorum.is_exact else None",
             "None",
         ),
@@ -256,6 +256,6 @@ MUTANTS = (
         "refusal-not-written-back",
         "A request gets 412 because of a version that too few owners have.",
         "refusal_rests_on_a_write_that_reached_one_owner",
-        Edit(f"{WRITER}._confirm", "await self.write_back", "False and await self.write_back"),
+        Edit(f"{WRITER}._confirm", "await self.replicas", "False and await self.replicas"),
     ),
 )

@@ -133,7 +133,7 @@ MUTANTS = (
                 "if False:",
             ),
             Edit(
-                "dynamo.kernel.coordinator.bodies.uploads:BodyTransfer.write_id",
+                "dynamo.kernel.coordinator.replicas:Replicas.write_id",
                 "if attempt is None else attempt.write",
                 "",
             ),

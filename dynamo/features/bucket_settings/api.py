@@ -19,7 +19,6 @@ from dynamo.errors import BadRequest, Replaced, SettingsFull
 from dynamo.features.access.rules import cors
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.cors import CorsRule
-from dynamo.features.encryption.service import DOCUMENT as ENCRYPTION
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
     Filter,
@@ -35,6 +34,7 @@ from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
+from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.rest.json_body import read_json

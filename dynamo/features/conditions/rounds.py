@@ -12,8 +12,8 @@ from dynamo.features.conditions.messages import Accept, Outbid, Prepare, Promise
 from dynamo.features.conditions.rules.proposals import open_proposal
 from dynamo.kernel.coordinator.majority import MajorityInquiry
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
-from dynamo.kernel.coordinator.write_back import WriteBack
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.peers.transfer import with_chunks
@@ -52,14 +52,15 @@ class Round:
 
     def __init__(
         self,
-        write_back: WriteBack,
+        replicas: Replicas,
         blank: Proposal,
         quorum: QuorumOptions,
         since: int,
         until: float,
     ) -> None:
-        self._replication = replication = write_back.replication
-        self._preferences, self._pace, self._until = write_back.preferences, write_back.pace, until
+        self._replication = replication = replicas.replication
+        self._preferences, self._pace = replicas.preferences, replicas.reader.lateness
+        self._until = until
         self.blank, self.quorum, self.since = blank, quorum, since
         self.place = (blank.bucket_id, blank.key)
         self._layout = replication.view.layout

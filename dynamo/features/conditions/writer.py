@@ -9,7 +9,6 @@ for each file. docs/internals/features/conditions.md says why the answers are ex
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from random import Random
 from typing import TypeVar
 
 import attrs
@@ -21,7 +20,7 @@ from dynamo.features.conditions.rounds import Round, RoundLost
 from dynamo.features.conditions.rules import proposals
 from dynamo.features.conditions.rules.ballots import BallotClock
 from dynamo.features.conditions.rules.refusals import earlier_refusal
-from dynamo.features.versioning.reader import FileVersions
+from dynamo.features.versioning.reader import find_newest, find_tries
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     make_delete_marker,
@@ -29,12 +28,12 @@ from dynamo.features.versioning.rules.file_versions import (
 )
 from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.coordinator.requests import Attempt, WriteResult
-from dynamo.kernel.coordinator.write_back import WriteBack
-from dynamo.kernel.coordinator.writes import WriteCoordinator
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.requests import STRICT, WriteResult
+from dynamo.kernel.coordinator.seams import ConditionalOrder
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.conditions import Condition, Guard, Refusal
+from dynamo.kernel.model.conditions import Guard, Refusal
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import (
@@ -58,29 +57,6 @@ EARLIER_TRY_MS = 60_000
 T = TypeVar("T")
 
 
-@attrs.frozen(kw_only=True)
-class ConditionalOrder:
-    """A client's write or delete with a condition."""
-
-    settings: Callable[[], tuple[Bucket, QuorumOptions]]
-    """Returns the present state of the bucket, and the options of a write to it."""
-
-    key: str
-    condition: Condition
-    attempt: Attempt
-    client_left: Callable[[], bool]
-
-    @property
-    def write(self) -> bytes:
-        """Return the id that all tries of the request share."""
-        return self.attempt.write
-
-    @property
-    def may_be_repeated(self) -> bool:
-        """Return True if another try of the request may have made a proposal."""
-        return not self.attempt.first
-
-
 @attrs.define
 class _Request:
     """An order in progress."""
@@ -94,36 +70,43 @@ class _Request:
 
     has_proposed: bool = False
 
+    @property
+    def write(self) -> bytes:
+        """Return the id that all tries of the request share."""
+        return self.order.attempt.write
+
+    @property
+    def may_have_proposal(self) -> bool:
+        """Return True if this or another try of the request may have made a proposal."""
+        return self.has_proposed or not self.order.attempt.first
+
 
 @attrs.define(eq=False)
 class ConditionalWriter:
-    """The part of a node that carries out conditional writes for its clients."""
+    """The coordinator's `ConditionalWrites`."""
 
-    writer: WriteCoordinator
-    versions: FileVersions
-    write_back: WriteBack
-    rng: Random
+    replicas: Replicas
     _ballots: BallotClock = attrs.field(factory=BallotClock)
     _turns: KeyLocks = attrs.field(factory=KeyLocks)
 
-    def is_offered(self, quorum: QuorumOptions) -> bool:
-        """Return True if a write with these options can have a condition."""
-        protocol = self.writer.replication.view.protocol
-        return quorum.is_exact and protocol.all_speak(CONDITIONAL_WRITES)
+    def is_offered(self, bucket: Bucket) -> bool:
+        """Return True if writes to this bucket can have a condition."""
+        quorum = self.replicas.quorum_for(bucket, STRICT, "write")
+        return quorum.is_exact and self.replicas.view.protocol.all_speak(CONDITIONAL_WRITES)
 
     async def check(self, order: ConditionalOrder, *, is_large: bool) -> None:
         """Refuse an order before its body is read, if that is possible and saves much.
 
         Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
         """
-        bucket, quorum = order.settings()
+        bucket, quorum = self._settings(order)
         if not quorum.is_exact:
             raise NotOffered(
                 "Conditional writes need a bucket with conflicts: latest and quorum: strict, and a "
                 "majority of its copies for w. Buckets that are made through S3 have that. Change "
                 "these settings, and do not weaken them in the request."
             )
-        protocol = self.writer.replication.view.protocol
+        protocol = self.replicas.view.protocol
         if not protocol.all_speak(CONDITIONAL_WRITES):
             older = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
             raise NotOffered(
@@ -138,22 +121,27 @@ class ConditionalWriter:
         Raises `PreconditionFailed` or `NoSuchFile` if it is certain that the request never takes
         effect. After other errors, it may.
         """
-        writer, (bucket, quorum) = self.writer, order.settings()
+        replicas, (bucket, quorum) = self.replicas, self._settings(order)
         earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
-        request = _Request(order, draft, writer.hybrid.tick(writer.wall_ms()) - earlier)
-        place, until = (
-            (bucket.bucket_id, order.key.encode()),
-            writer.clock.seconds() + quorum.timeout,
-        )
-        await writer.replication.view.protocol.raise_oldest(CONDITIONAL_WRITES)
+        request = _Request(order, draft, replicas.stamp() - earlier)
+        place = (bucket.bucket_id, order.key.encode())
+        until = replicas.clock.seconds() + quorum.timeout
+        await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         async with self._turns.of(place):
             require_client(order.client_left)
-            if writer.clock.seconds() < until and self._fails_here(order, bucket):
+            if replicas.clock.seconds() < until and self._fails_here(order, bucket):
                 await self._refuse_by_read(order, bucket, quorum)
             return await self._run(place, quorum, until, lambda one: self._go_on(request, one))
 
-    async def close(self, proposal: Proposal, quorum: QuorumOptions) -> int:
-        """Complete or close all proposals for a file. Return the ballot of that decision."""
+    async def close(self, proposal: Proposal) -> int:
+        """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
+        replicas, table = self.replicas, self.replicas.buckets.buckets
+        bucket = table.by_id.get(proposal.bucket_id)
+        if bucket is None and proposal.bucket_id not in table.gone:
+            raise NotReady("This node does not know the bucket of a proposal yet.")
+        if bucket is None or bucket.properties.conflicts != "latest":
+            return proposal.ballot
+        quorum = replicas.quorum_for(bucket, STRICT, "write")
 
         async def decide_nothing(one: Round) -> int:
             await self._confirm(one)
@@ -161,9 +149,9 @@ class ConditionalWriter:
             return one.blank.ballot
 
         place = (proposal.bucket_id, proposal.key)
-        self._ballots.observe(self.writer.wall_ms(), proposal.ballot)
+        self._ballots.observe(replicas.wall_ms(), proposal.ballot)
         async with self._turns.of(place):
-            until = self.writer.clock.seconds() + quorum.timeout
+            until = replicas.clock.seconds() + quorum.timeout
             return await self._run(place, quorum, until, decide_nothing)
 
     async def _run(
@@ -175,44 +163,49 @@ class ConditionalWriter:
     ) -> T:
         """Return the result of `go_on` for the first round that finds no proposal open and is not
         lost."""
-        writer, in_flight, losses = self.writer, self.writer.replication.in_flight, 0
-        while writer.clock.seconds() < until:
-            blank = Proposal(*place, self._ballots.next(writer.wall_ms()))
+        replicas, in_flight, losses = self.replicas, self.replicas.in_flight, 0
+        while replicas.clock.seconds() < until:
+            blank = Proposal(*place, self._ballots.next(replicas.wall_ms()))
             since = in_flight.enter()
             try:
-                one = Round(self.write_back, blank, quorum, since, until)
+                one = Round(replicas, blank, quorum, since, until)
                 unfinished = await one.prepare()
                 if unfinished is None:
                     return await go_on(one)
                 await one.decide(unfinished)
                 continue
             except RoundLost as lost:
-                self._ballots.observe(writer.wall_ms(), lost.ballot)
+                self._ballots.observe(replicas.wall_ms(), lost.ballot)
             finally:
                 in_flight.leave(since)
             losses += 1
             longest = min(PAUSE_S[0] * 2 ** (losses + 1), PAUSE_S[1])
-            await deferLater(writer.clock, self.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
+            await deferLater(replicas.clock, replicas.rng.uniform(PAUSE_S[0], longest))  # type: ignore[arg-type]
         raise NotReady("Too many clients write this file at the same time. Try again.")
+
+    def _settings(self, order: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
+        """Return the present state of the bucket, and the options of a write to it."""
+        bucket = self.replicas.latest_of(order.bucket)
+        return bucket, self.replicas.quorum_for(bucket, order.options, "write")
 
     def _remembered(self) -> int:
         """Return how many replaced conditional writes of a file all members remember."""
-        is_new = self.writer.replication.view.protocol.all_speak(HOSTS_AND_FEEDS)
+        is_new = self.replicas.view.protocol.all_speak(HOSTS_AND_FEEDS)
         return REPLACED_IF_DECIDED_MAX if is_new else REPLACED_MAX
 
     async def _go_on(self, request: _Request, one: Round) -> WriteResult:
         """End a request in a round that a majority has promised."""
         order, known = request.order, one.known
-        bucket, quorum = order.settings()
+        bucket, quorum = self._settings(order)
         if not quorum.is_exact or quorum.copies != one.quorum.copies:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
-        if known.has_write(request.order.write):
+        if known.has_write(request.write):
             return await self._earlier_answer(request, bucket, one)
-        refusal = earlier_refusal(known, request.order.write)
+        refusal = earlier_refusal(known, request.write)
         if refusal is not None:
             await self._confirm(one)
             raise _error(refusal, bucket, order)
-        may_have_proposal = request.has_proposed or order.may_be_repeated
+        may_have_proposal = request.may_have_proposal
         if may_have_proposal and known.may_have_forgotten(request.began, self._remembered()):
             raise NotReady(
                 "The file was written so often since this request began that nobody knows if the "
@@ -231,17 +224,15 @@ class ConditionalWriter:
             return await self._propose(request, bucket, one, newest)
         await self._confirm(one)
         if may_have_proposal:
-            stamp = self.writer.hybrid.tick(self.writer.wall_ms(), after=known.newest_stamp())
-            await one.decide(
-                proposals.propose_refusal(one.blank, request.order.write, refusal, stamp)
-            )
+            stamp = self.replicas.stamp(after=known.newest_stamp())
+            await one.decide(proposals.propose_refusal(one.blank, request.write, refusal, stamp))
         raise _error(refusal, bucket, order)
 
     async def _propose(
         self, request: _Request, bucket: Bucket, one: Round, newest: FileVersion | None
     ) -> WriteResult:
         """Propose the version of a request whose condition holds."""
-        writer, known, versioning = self.writer, one.known, versioning_of(bucket.properties)
+        replicas, known, versioning = self.replicas, one.known, versioning_of(bucket.properties)
         if versioning != "Enabled" and not proposals.has_place(known):
             raise NotReady(
                 "The file was deleted while its bucket kept siblings. It takes conditional writes "
@@ -249,18 +240,18 @@ class ConditionalWriter:
             )
         draft = request.draft
         if draft is None:
-            draft = make_delete_marker(request.order.write)
+            draft = make_delete_marker(request.write)
             if not versioning:
-                draft = make_draft(write=request.order.write, size=0, etag="", deleted=True)
-        if bucket.bucket_id in writer.doubtful_buckets:
+                draft = make_draft(write=request.write, size=0, etag="", deleted=True)
+        if bucket.bucket_id in replicas.buckets.buckets.doubtful:
             draft = isolated_writes.mark(draft)
         after = known.newest_stamp()
         if newest is not None:
             after = max(after, newest.stamp, newest.version.stamp)
-        stamp = writer.hybrid.tick(writer.wall_ms(), after=after)
+        stamp = replicas.stamp(after=after)
         proposal = proposals.propose_version(one.blank, draft, stamp, known, versioning, newest)
         require_client(request.order.client_left)
-        if not (request.has_proposed or request.order.may_be_repeated):
+        if not request.may_have_proposal:
             request.began = stamp - 1
         request.has_proposed = True
         acks = await one.decide(proposal)
@@ -272,8 +263,8 @@ class ConditionalWriter:
         record, version_id = one.known, ""
         if versioning_of(bucket.properties):
             quorum = self._for_reads(one.quorum)
-            _, tries = await self.versions.tries(
-                bucket.bucket_id, quorum, request.order.key, request.order.write
+            _, tries = await find_tries(
+                self.replicas, bucket.bucket_id, quorum, request.order.key, request.write
             )
             version_id, record = tries[0] if tries else ("", record)
         acks = {name: copy.context for name, copy in one.copies.items()}
@@ -283,14 +274,14 @@ class ConditionalWriter:
         self, request: _Request, record: Record, acks: Mapping[str, Context], version_id: str
     ) -> WriteResult:
         """Return the answer for the client, even if its version was replaced since."""
-        made = record.version_of(request.order.write)
+        made = record.version_of(request.write)
         if request.draft is None:
             made = None
         elif made is None or made.deleted:
-            stamp = record.replaced.get(request.order.write, request.began)
+            stamp = record.replaced.get(request.write, request.began)
             made = request.draft.named(ACTOR, 0, stamp).strip()
         return WriteResult(
-            coordinator=self.writer.replication.view.name,
+            coordinator=self.replicas.view.name,
             clocks=acks,
             replicas=tuple(acks),
             context=record.context,
@@ -300,13 +291,15 @@ class ConditionalWriter:
 
     async def _confirm(self, one: Round) -> None:
         """Return when a majority has the record that the round has found."""
-        await self.write_back.confirm(one.place, one.known, one.copies, one.quorum, one.since)
+        await self.replicas.write_back.confirm(
+            one.place, one.known, one.copies, one.quorum, one.since
+        )
 
     # Refusing by a read. That disturbs no round of another node.
 
     def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
         """Return True if the condition does not hold for this node's copy of the file."""
-        records, place = self.writer.replication.records, (bucket.bucket_id, order.key.encode())
+        records, place = self.replicas.replication.records, (bucket.bucket_id, order.key.encode())
         if versioning_of(bucket.properties):
             return True  # The file's own record does not tell, so a read has to.
         try:
@@ -319,32 +312,28 @@ class ConditionalWriter:
         self, order: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
     ) -> None:
         """Raise the error for an order if a read shows that its condition does not hold."""
-        if order.may_be_repeated:
-            return
+        if not order.attempt.first:
+            return  # Another try may have made a proposal.
         if versioning_of(bucket.properties):
             refusal = order.condition(_current(await self._newest(bucket, order.key, quorum)))
         else:
-            place, in_flight = (
-                (bucket.bucket_id, order.key.encode()),
-                self.writer.replication.in_flight,
-            )
-            since = in_flight.enter()
-            try:
-                found = await self.writer.reader.read(*place, self._for_reads(quorum), False)
+            place = (bucket.bucket_id, order.key.encode())
+            with self.replicas.in_flight.work() as since:
+                found = await self.replicas.reader.read(*place, self._for_reads(quorum), False)
                 refusal = order.condition(next(iter(found.record.siblings()), None))
                 if refusal is not None:
-                    await self.write_back.confirm(place, found.record, found.records, quorum, since)
-            finally:
-                in_flight.leave(since)
+                    await self.replicas.write_back.confirm(
+                        place, found.record, found.records, quorum, since
+                    )
         if refusal is not None:
             raise _error(refusal, bucket, order)
 
     async def _newest(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> FileVersion | None:
-        return (await self.versions.newest(bucket, self._for_reads(quorum), key))[0]
+        return (await find_newest(self.replicas, bucket, self._for_reads(quorum), key))[0]
 
     def _for_reads(self, quorum: QuorumOptions) -> QuorumOptions:
         """Return the options of a write as those for a read of a majority."""
-        n = min(quorum.copies, len(self.writer.replication.view.ring.hosts))
+        n = min(quorum.copies, len(self.replicas.view.ring.hosts))
         return attrs.evolve(quorum, n=n, kept=n, r=majority(n))
 
 

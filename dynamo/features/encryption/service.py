@@ -10,7 +10,7 @@ The name, the size, the checksums and the headers of a file are not encrypted.
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
 import attrs
@@ -20,6 +20,8 @@ from dynamo.errors import AccessDenied, BadRequest, NotReady
 from dynamo.features.encryption.rules import (
     CONTENT_KEY_BYTES,
     NO_NONCE,
+    Crypt,
+    PartsDecryptor,
     cluster_wrapping_key,
     crypt_from,
     unwrap_key,
@@ -28,11 +30,10 @@ from dynamo.features.encryption.rules import (
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.record import Version
-
-DOCUMENT = "encryption"
-"""Name of the bucket's document that asks for encryption by default. It has the algorithm."""
 
 BLOCKED = "blocked encryption"
 """Name of the bucket's document with the kind of encryption that new files must not have. It is
@@ -45,7 +46,7 @@ CLUSTER_KEY: Final = b""
 
 @attrs.define(eq=False)
 class Encryption:
-    """The part of a node that encrypts files and finds the keys of encrypted ones."""
+    """The `Cipher` of a node: it encrypts files and finds the keys of encrypted ones."""
 
     sealing: SealingKeys
     random_bytes: Callable[[int], bytes]
@@ -99,10 +100,16 @@ class Encryption:
             raise NotReady("This node does not know yet under which key the file is encrypted.")
         raise AccessDenied("wrong_customer_key", "The file is encrypted with another key.")
 
+    def decryptor(self, content_key: bytes, parts: Sequence[Part], start: int) -> Crypt:
+        """Return a function that decrypts a file from the byte `start` on."""
+        if not parts:
+            return crypt_from(content_key, NO_NONCE, start)
+        return PartsDecryptor(content_key, [(part.size, part.nonce) for part in parts], start)
+
 
 def default_key(bucket: Bucket) -> bytes | None:
     """Return the key that a bucket encrypts files with if clients name none, None for no key."""
-    return CLUSTER_KEY if bucket.properties.document(DOCUMENT) else None
+    return CLUSTER_KEY if encrypts_by_default(bucket.properties) else None
 
 
 def require_allowed(bucket: Bucket, key: bytes | None) -> None:

@@ -1,1 +1,14 @@
-"""Files of buckets with versioning: their old versions, changes of one version, and expiry."""
+"""Versioning: buckets that keep every version of a file.
+
+`service.VersionedFiles` is the coordinator's `Files` for such buckets. The keys of versions are a
+format of the kernel (`dynamo.kernel.model.formats.versions`).
+
+    rules/           the order of versions, and what each notes of those before it
+    service          writing, reading and listing the current files
+    reader           finding the newest version, and those that earlier tries have made
+    listing          pages of all versions, read through `version_scan`
+    version_changes  changing the notes of a version, and deleting it for good
+    api, verb        the routes under /v1, and `dynamo versions`
+
+The other modules count versions and their bytes in each commit.
+"""

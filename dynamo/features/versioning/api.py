@@ -11,7 +11,6 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile
-from dynamo.features.restore.restoring import PAGE
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import written_ms
 from dynamo.http.errors import Answer, json_answer
@@ -27,6 +26,9 @@ from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
 
 Versioning = Literal["off", "on", "paused"]
+
+PAGE = 1000
+"""Versions on a page, at most."""
 
 _STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
 _NEXT_PAGE: Named = {"start_after": about(str, "`next` of the last page.")}

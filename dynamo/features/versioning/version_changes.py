@@ -41,9 +41,8 @@ async def change_notes(
     Raises `NoSuchFile` if there is no such version, and `ConcurrentVersions` if there are several
     at the same place. Raises `Replaced` if the client repeats a change, and a newer one was made.
     """
-    clock, in_flight = coordinator.writer.clock, coordinator.repairer.in_flight
-    since, write = in_flight.enter(), coordinator.bodies.write_id(attempt)
-    try:
+    clock, write = coordinator.clock, coordinator.replicas.write_id(attempt)
+    with coordinator.replicas.in_flight.work():
         began = clock.seconds()
         found, draft = await _read_change(
             coordinator, (bucket, key, version_id), edit, write, options
@@ -52,8 +51,8 @@ async def change_notes(
         try:
             if clock.seconds() > began + SOON_S / 2:
                 # It took long to ask for so many chunks. The version may have changed meanwhile.
-                began, place = clock.seconds(), (bucket, key, found.version_id)
-                found, draft = await _read_change(coordinator, place, edit, write, options)
+                began, names = clock.seconds(), (bucket, key, found.version_id)
+                found, draft = await _read_change(coordinator, names, edit, write, options)
                 if draft.chunks != kept.draft.chunks:
                     raise NotReady("The file was replaced during this change. Try again.")
             await replace_version(
@@ -69,23 +68,21 @@ async def change_notes(
             raise
         quorum = coordinator.quorum_for(found.bucket, options, "write")
         coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), quorum)
-    finally:
-        in_flight.leave(since)
     return found.version_id
 
 
 async def _read_change(
     coordinator: Coordinator,
-    place: tuple[str, str, str],
+    names: tuple[str, str, str],
     edit: Callable[[Version], Mapping[str, str]],
     write: bytes,
     options: RequestOptions,
 ) -> tuple[ReadResult, Version]:
     """Read a version, and return it with the write that changes its notes as `edit` says.
 
-    `place` has the bucket, the key and the id of the version, and `write` is the id of the write.
+    `names` has the bucket, the key and the id of the version, and `write` is the id of the write.
     """
-    bucket, key, version_id = place
+    bucket, key, version_id = names
     found = await coordinator.get(bucket, key, options=options, version_id=version_id)
     if found.version_id and not version_id:
         found = await coordinator.get(bucket, key, options=options, version_id=found.version_id)
@@ -94,9 +91,8 @@ async def _read_change(
         raise NoSuchFile(bucket, key)
     if len(live) > 1:
         raise ConcurrentVersions(bucket, key, len(live))
-    version, texts, writer = live[0], edit(live[0]), coordinator.writer
-    notes = _new_states(version, texts, writer.hybrid.tick(writer.wall_ms()))
-    return found, version.change(write, notes)
+    notes = _new_states(live[0], edit(live[0]), coordinator.replicas.stamp())
+    return found, live[0].change(write, notes)
 
 
 async def _keep_chunks(
@@ -135,14 +131,13 @@ async def remove_version(
     even if the nodes learn of the lock later than of the delete. A newer version in the same place
     stays too.
     """
-    draft, writer = None, coordinator.writer
+    draft, replicas = None, coordinator.replicas
     if found.bucket.properties.conflicts == "latest":
-        write = coordinator.bodies.write_id(attempt)
-        draft = version.removal(write, writer.hybrid.tick(writer.wall_ms()))
+        draft = version.removal(replicas.write_id(attempt), replicas.stamp())
     seen = Record({version.actor: version.counter})
-    place = replace(found, record=seen)
+    shown = replace(found, record=seen)
     await replace_version(
-        coordinator, place, draft, options=options, attempt=attempt, client_left=client_left
+        coordinator, shown, draft, options=options, attempt=attempt, client_left=client_left
     )
 
 

@@ -3,22 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Protocol
 
 import attrs
 
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder
+from dynamo.kernel.coordinator.listing import RecordScan
 from dynamo.kernel.model.record import Record
-
-
-class RecordScan(Protocol):
-    """The records of a bucket in the order of their keys."""
-
-    async def next(self) -> tuple[bytes, Record] | None:
-        """Return the next key and its record, None at the end."""
-
-    def skip(self, group: bytes) -> None:
-        """Skip all keys that begin with `group`."""
 
 
 class VersionScan:

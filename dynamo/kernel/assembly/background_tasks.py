@@ -12,6 +12,7 @@ from typing import Any
 
 from dynamo.features.conditions.old_proposals import OldProposals
 from dynamo.features.conditions.take_over import ProposalTakeOver
+from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.feed.trimming import LogTrimming
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.task import LOOKS_A_DAY, Lifecycle
@@ -110,9 +111,10 @@ class BackgroundTasks:
         dice = random.Random(rng.randbytes(16))
         self.tombstone_collector = _build_collector(parts, dice)
         self.trimming = LogTrimming(records, buckets, parts.keep_ms, parts.wall_ms)
+        assert isinstance(coordinator.seams.conditional, ConditionalWriter)
         self.old_proposals = OldProposals(
             parts.acceptor,
-            coordinator.close_proposal,
+            coordinator.seams.conditional.close,
             lambda: parts.node_state.start_actor_epoch(random_epoch(dice), refill=True),
         )
         self._lifecycle = _build_lifecycle(parts, coordinator)

@@ -8,8 +8,6 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from dynamo.features.encryption.service import Encryption
-from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.replica import ReplicaParts
@@ -17,14 +15,12 @@ from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
 from dynamo.kernel.coordinator.context_tokens import tokens_of_cluster
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.listing import Lister
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.coordinator.reads import ReadCoordinator
+from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.membership.membership import Membership
@@ -83,21 +79,10 @@ def build_coordinator(
         **timing,
     )
     _answer(replica.local, writer, buckets)
-    return Coordinator(
-        name=view.name,
-        view=view,
-        preferences=preferences,
-        defaults=defaults,
-        buckets=buckets,
-        totals=BucketTotals(view, clock, defaults),
-        writer=writer,
-        reader=reader,
-        repairer=ReadRepair(in_flight=records.in_flight, **asking),
-        bodies=_bodies(settings, view, clock, rng, budget),
-        lister=Lister(view=view, clock=clock, read=reader.read_stripped),
-        tokens=tokens_of_cluster(secrets, view, cluster.older),
-        encryption=Encryption(SealingKeys(buckets, secrets, env.random_bytes), env.random_bytes),
-    )
+    replicas = Replicas(buckets, writer, reader, rng)
+    bodies = _bodies(settings, view, clock, rng, budget)
+    tokens = tokens_of_cluster(secrets, view, cluster.older)
+    return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))
 
 
 def defaults_of(settings: Settings) -> Defaults:

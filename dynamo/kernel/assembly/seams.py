@@ -9,6 +9,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.site import Audit
 from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
@@ -25,3 +27,6 @@ class Seams:
 
     older_members: Callable[[ClusterView, IReactorTime], OlderMembers] | None = None
     """The class that lets the node work with members of the first release."""
+
+    coordinator: Callable[[Replicas], CoordinatorSeams] = lambda replicas: CoordinatorSeams()
+    """Builds the features that take part in reads and writes, on the kernel's `Replicas`."""

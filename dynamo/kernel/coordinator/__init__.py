@@ -1,1 +1,8 @@
-"""The entry node's part of a client request: choose the nodes, ask them, count their answers."""
+"""The node that has a client's request: it coordinates the replicas of the key (Dynamo §4.5).
+
+coordinator   `put`, `get`, `delete` and `list`; `requests` has their arguments and results
+seams         the points at which features take part
+replicas      records by quorums: `writes` and `replication`, `reads` and `read_repair`, `scans`
+bodies/       the contents of files, between clients and replicas
+buckets/      creating, changing and deleting buckets
+"""

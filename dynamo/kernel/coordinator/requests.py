@@ -12,7 +12,6 @@ from typing import Literal, Protocol
 import attrs
 import msgspec
 
-from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Context, Record, Version
@@ -145,17 +144,6 @@ class Page:
     """The common prefixes, each of which stands for all keys that begin with it."""
     next: str | None
     """The `start_after` for the next page, None if this is the last one."""
-
-
-@attrs.frozen(kw_only=True)
-class VersionPage:
-    """A page of a listing of all versions, ordered by key, and the newest first for each key."""
-
-    versions: tuple[FileVersion, ...]
-    prefixes: tuple[str, ...]
-    next: tuple[str, str] | None
-    """The key and the version's id after which the next page begins, None if this is the last one.
-    The id is empty after a common prefix."""
 
 
 class Attempt(msgspec.Struct, frozen=True):

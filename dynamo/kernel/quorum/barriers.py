@@ -13,7 +13,8 @@ classes cover these cases:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 import attrs
 
@@ -49,6 +50,15 @@ class WorkInFlight:
             self._held[since] = left
         else:
             del self._held[since]
+
+    @contextmanager
+    def work(self) -> Iterator[int]:
+        """Count a block as a piece of work, and yield the moment at which it began."""
+        since = self.enter()
+        try:
+            yield since
+        finally:
+            self.leave(since)
 
     def mark_moment(self) -> int:
         """Start a new moment and return it. Work from here on counts as later."""

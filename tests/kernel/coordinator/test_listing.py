@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.errors import NotReady, QuorumNotMet, StorageFault
-from dynamo.kernel.coordinator import listing
+from dynamo.kernel.coordinator import listing, scans
 from dynamo.kernel.coordinator.requests import Page, RequestOptions
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.versions import VERSIONING, record_key
@@ -293,6 +293,7 @@ def test_a_listing_can_fetch_several_times_from_each_node(monkeypatch: pytest.Mo
     """Each scan continues where it was, also after a group of keys that was skipped."""
     monkeypatch.setattr(listing, "FETCH", 3)
     monkeypatch.setattr(listing, "FETCH_GROUPED", 2)
+    monkeypatch.setattr(scans, "FETCH_GROUPED", 2)
     cluster = TestCluster(5, seed=5)
     keys = [f"{cluster.rng.choice('abc')}/{i:02d}" for i in range(40)]
     there = fill(cluster, keys, keys[::5])
@@ -384,4 +385,4 @@ def test_a_listing_reads_only_a_few_corrupt_records_at_the_same_time() -> None:
     for name in ("n2", "n3"):
         cluster.link("n1", name).refuse = note
     assert whole(cluster, "n1")[0] == keys
-    assert 1 < max(arrived.values()) <= 2 * listing.READS_AT_ONCE
+    assert 1 < max(arrived.values()) <= 2 * scans.READS_AT_ONCE

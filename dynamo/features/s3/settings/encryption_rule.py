@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from xml.etree import ElementTree
 
-from dynamo.features.encryption.service import BLOCKED, DOCUMENT
+from dynamo.features.encryption.service import BLOCKED
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
@@ -12,6 +12,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
 from dynamo.http.errors import Answer
+from dynamo.kernel.model.formats.encryption import ENCRYPTION
 
 _ALGORITHM = "AES256"
 _BYTES_MAX = 64 * 1024
@@ -25,7 +26,7 @@ a program that sets up buckets compares what it reads with what it has set."""
 
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Return the rule of a bucket."""
-    algorithm = await read_configuration(store, call, DOCUMENT)
+    algorithm = await read_configuration(store, call, ENCRYPTION)
     blocked = await read_configuration(store, call, BLOCKED)
     if not algorithm and not blocked:
         raise S3Error(
@@ -55,7 +56,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     refuse_others(rules[0], _DEFAULT, _BLOCKED_TYPES, "BucketKeyEnabled")
     has_key = (child_text(rules[0], "BucketKeyEnabled") or "").strip().lower() == "true"
     documents = {
-        DOCUMENT: "" if default is None else _read_algorithm(default),
+        ENCRYPTION: "" if default is None else _read_algorithm(default),
         _BUCKET_KEY: "true" if has_key else "",
     }
     if blocked is not None:  # Otherwise what the bucket blocks stays as it is, as on AWS.
@@ -80,5 +81,5 @@ def _read_algorithm(default: ElementTree.Element) -> str:
 
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete the rule of a bucket. Later uploads are only encrypted if their clients ask."""
-    await change_configuration(store, call, {DOCUMENT: "", BLOCKED: ""})
+    await change_configuration(store, call, {ENCRYPTION: "", BLOCKED: ""})
     return Answer(204, [])

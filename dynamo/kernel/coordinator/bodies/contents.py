@@ -1,4 +1,4 @@
-"""The contents of files on their way between clients and members, and their encryption.
+"""The contents of files on their way between clients and members.
 
 `dynamo.kernel.coordinator.bodies.uploads` moves the bytes. This module chooses how: a body may
 arrive with its request, or lie on some members already.
@@ -12,8 +12,6 @@ from functools import partial
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.encryption.rules import NO_NONCE, Crypt, PartsDecryptor, crypt_from
-from dynamo.features.encryption.service import Encryption, default_key
 from dynamo.kernel.coordinator.bodies.uploads import (
     BodyTransfer,
     ChunkTargets,
@@ -22,12 +20,13 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
     StreamedBody,
 )
-from dynamo.kernel.coordinator.preference_cache import PreferenceCache
-from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.coordinator.seams import Cipher, offered
 from dynamo.kernel.coordinator.write_order import require_reachable
-from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
 from dynamo.kernel.model.record import Version
@@ -37,11 +36,9 @@ from dynamo.kernel.model.record import Version
 class FileContents:
     """The part of a node that receives the contents of files, and streams them to clients."""
 
-    view: ClusterView
-    preferences: PreferenceCache
-    defaults: Defaults
+    replicas: Replicas
     bodies: BodyTransfer
-    encryption: Encryption
+    cipher: Cipher | None
 
     async def receive(
         self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write: bytes
@@ -55,13 +52,13 @@ class FileContents:
             return await self.bodies.share(body, upload, targets(), write)
         if type(body) is StagedBody:
             return await self._take_staged(upload, body, bucket, targets, write)
-        if upload.key is not None or bucket.properties.documents:
-            upload = await self.encryption.protect(upload, bucket)
+        if upload.key is not None or encrypts_by_default(bucket.properties):
+            upload = await offered(self.cipher, "encryption").protect(upload, bucket)
         return await self.bodies.receive(upload, targets, write)
 
     def targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
         """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
-        preference = self.preferences.preference_list(
+        preference = self.replicas.preferences.preference_list(
             bucket.bucket_id, key, quorum.n, quorum.strict
         )
         require_reachable(preference, quorum.w)
@@ -77,7 +74,7 @@ class FileContents:
         """
         if not received.draft.chunks:
             return
-        preference = self.preferences.preference_list(
+        preference = self.replicas.preferences.preference_list(
             bucket.bucket_id, key, quorum.n, quorum.strict
         )
         if others := [name for name in received.keepers if name not in preference.all_owners]:
@@ -97,13 +94,13 @@ class FileContents:
     ) -> ReceivedBody:
         """Send the chunks of a staged body on. If the bucket encrypts files, read it again."""
         draft = staged.received.draft
-        if default_key(bucket) is None:
+        if not encrypts_by_default(bucket.properties):
             return await self.bodies.send_staged(draft, targets(), write)
-        pieces = self.bodies.send(draft, 0, draft.size, [self.view.replica(self.view.name)])
+        view = self.replicas.view
+        pieces = self.bodies.send(draft, 0, draft.size, [view.replica(view.name)])
         again = replace(upload, body=StreamedBody(pieces, draft.size))
-        return await self.bodies.receive(
-            await self.encryption.protect(again, bucket), targets, write
-        )
+        again = await offered(self.cipher, "encryption").protect(again, bucket)
+        return await self.bodies.receive(again, targets, write)
 
     def stream(
         self,
@@ -117,7 +114,7 @@ class FileContents:
 
         `found` is the result of the read that showed the version. If a node fails, the next one
         that may have the bytes is asked. An encrypted version is decrypted. `customer_key` is the
-        key that the client sent for it. The errors of `Encryption.content_key` are possible.
+        key that the client sent for it. The errors of `Cipher.content_key` are possible.
         """
         if KEY_META in version.meta:
             return self._decrypted(found, version, start, stop, customer_key)
@@ -131,13 +128,9 @@ class FileContents:
         stop: int,
         customer_key: bytes | None,
     ) -> AsyncIterator[bytes]:
-        content_key = self.encryption.content_key(version, customer_key)
-        parts = await self.parts(found, version)
-        if parts:
-            nonces = [(part.size, part.nonce) for part in parts]
-            decrypt: Crypt = PartsDecryptor(content_key, nonces, start)
-        else:
-            decrypt = crypt_from(content_key, NO_NONCE, start)
+        cipher = offered(self.cipher, "encryption")
+        content_key = cipher.content_key(version, customer_key)
+        decrypt = cipher.decryptor(content_key, await self.parts(found, version), start)
         pieces = self._stored_bytes(found, version, start, stop)
         try:
             async for piece in pieces:
@@ -159,17 +152,18 @@ class FileContents:
         self, found: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
-        ring, bucket_id, key = self.view.ring, found.bucket.bucket_id, found.key.encode()
+        view, preferences = self.replicas.view, self.replicas.preferences
+        ring, bucket_id, key = view.ring, found.bucket.bucket_id, found.key.encode()
         ranking = ring.ranking(ring.partition(bucket_id, key))
         # The replicas that answered the read most likely have the chunks. Any other node may have
         # them too, because it was a fallback or owned the key before the ring changed.
         names = [*found.replicas, *(n for n in ranking if n not in found.replicas)]
         # Ask healthy nodes first, and this node first of all. Nodes that seem to be down come
         # last, because one of them may be up after all and the only one with the chunk.
-        names.sort(key=lambda name: (not self.view.is_healthy(name), name != self.view.name))
-        holders = [self.view.replica(name) for name in names]
-        copies = found.bucket.properties.n or self.defaults.n
-        owners = self.preferences.preference_list(bucket_id, key, copies, False).owners
+        names.sort(key=lambda name: (not view.is_healthy(name), name != view.name))
+        holders = [view.replica(name) for name in names]
+        copies = found.bucket.properties.n or self.replicas.buckets.defaults.n
+        owners = preferences.preference_list(bucket_id, key, copies, False).owners
         keeping = dict.fromkeys([*found.replicas, *owners])
-        keepers = [self.view.replica(name) for name in keeping if self.view.is_healthy(name)]
+        keepers = [view.replica(name) for name in keeping if view.is_healthy(name)]
         return self.bodies.send(version, start, stop, holders, keepers)

@@ -34,7 +34,7 @@ from dynamo.kernel.coordinator.bodies.downloads import (
     Keep,
     PauseWatch,
 )
-from dynamo.kernel.coordinator.requests import Attempt, Upload
+from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.record import WRITE_BYTES, Version
@@ -160,10 +160,6 @@ class BodyTransfer:
     def __attrs_post_init__(self) -> None:
         self._silence = TimeoutQueue(self.clock, SILENT_S)
 
-    def write_id(self, attempt: Attempt | None) -> bytes:
-        """Return the id of a write: the one that all tries of its request share, or a new one."""
-        return self.rng.randbytes(WRITE_BYTES) if attempt is None else attempt.write
-
     async def receive(
         self, upload: Upload, targets: Callable[[], ChunkTargets], write: bytes
     ) -> ReceivedBody:
@@ -229,7 +225,7 @@ class BodyTransfer:
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
         """Store a body on this node alone, until the end of `scope`."""
         here = ChunkTargets([self.view.name], JointQuorum.of_group([self.view.name], 1))
-        received = await self.receive(upload, lambda: here, self.write_id(None))
+        received = await self.receive(upload, lambda: here, self.rng.randbytes(WRITE_BYTES))
         scope.callback(self.discard, received)
         return StagedBody(received)
 

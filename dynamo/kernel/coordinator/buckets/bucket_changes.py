@@ -50,7 +50,7 @@ from dynamo.kernel.model.bucket import (
     describe_name,
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits
-from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK
+from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire.peer_messages import (
@@ -290,9 +290,11 @@ class BucketCoordinator:
         `gone` and `restored` are the ids of both. Leave out a right that was given before, because
         it may have been taken away since.
         """
-        for right in self.buckets.access.rights(gone):
-            entry = msgspec.structs.replace(right, bucket_id=restored).entry_name
-            if not self.buckets.get(entry).generation:
+        table = self.buckets
+        names = [n for n in {*table.states, *table.unstored} if bucket_id_of_right(n) == gone]
+        for name in sorted(n for n in names if table.get(n).is_there):
+            entry = name.replace(gone.hex(), restored.hex(), 1)
+            if not table.get(entry).generation:
                 with suppress(BucketExists):
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 

@@ -106,17 +106,6 @@ class BucketTotals:
             is_exact &= not owned or (counted is not None and counted[1])
         return 1 - hidden / max(versions, 1), is_exact
 
-    async def excess(self, bucket: Bucket, more: int) -> int:
-        """Return by how many bytes a bucket would exceed its limit with `more` bytes.
-
-        The result is 0 or less if they fit.
-        """
-        most = bucket.properties.max_bytes
-        if most is None:
-            return 0
-        total = (await self.of([bucket])).get(bucket.name)
-        return more - most + (0 if total is None else total.bytes)
-
     async def _ask_all(self) -> None:
         """Ask all members that seem to be up, and wait for their answers for a moment."""
         poll = Poll[str, object](self.clock)

@@ -48,6 +48,11 @@ def has_versions(properties: BucketProperties) -> bool:
     return bool(properties.documents and properties.document(VERSIONING))
 
 
+def keeps_versions(properties: BucketProperties, key: str) -> bool:
+    """Return True if each write of a key makes a version with an id. Companions have none."""
+    return has_versions(properties) and "\0" not in key
+
+
 def can_lock(properties: BucketProperties) -> bool:
     """Return True if objects of the bucket can be locked."""
     return properties.document(LOCK) != ""

@@ -1,0 +1,139 @@
+"""Listings of all versions of files, page by page."""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.versioning.reader import NEWEST
+from dynamo.features.versioning.rules.file_versions import (
+    SALT_MAX,
+    FileVersion,
+    VersionOrder,
+    latest_null,
+    null_place,
+)
+from dynamo.features.versioning.version_scan import VersionScan
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery, group_of
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.model.formats.versions import NULL, make_id, record_key, stamp_of
+from dynamo.kernel.model.record import Version
+
+
+@attrs.frozen(kw_only=True)
+class VersionPage:
+    """A page of a listing of all versions, ordered by key, and the newest first for each key."""
+
+    versions: tuple[FileVersion, ...]
+    prefixes: tuple[str, ...]
+    next: tuple[str, str] | None
+    """The key and the version's id after which the next page begins, None if this is the last one.
+    The id is empty after a common prefix."""
+
+
+@attrs.frozen
+class _Resumed:
+    """The point at which a listing goes on."""
+
+    after: bytes
+    """The last record that was listed."""
+
+    key: str = ""
+    """The file whose other versions follow, "" if a new file follows."""
+
+    null: Version | None = None
+    is_latest: bool = True
+
+
+async def list_file_versions(
+    coordinator: Coordinator,
+    bucket: str,
+    *,
+    prefix: str,
+    delimiter: str,
+    start_after: tuple[str, str],
+    limit: int,
+    options: RequestOptions,
+) -> VersionPage:
+    """Return at most `limit` versions and common prefixes, as `Coordinator.list` does for files.
+
+    `start_after` has a key and the id of one of its versions. With an empty id, all versions of the
+    key are left out. Raises `NoSuchBucket` and `QuorumNotMet`.
+    """
+    replicas, (key, version_id) = coordinator.replicas, start_after
+    found = await replicas.find_bucket(bucket)
+    quorum = replicas.quorum_for(found, options, "listing")
+    query, latest = PageQuery(prefix, delimiter, key, limit), latest_null(found.properties)
+
+    async def collect(merge: MergedScan) -> VersionPage:
+        order = VersionOrder(
+            resumed.key, resumed.null, is_latest=resumed.is_latest, latest_null=latest
+        )
+        return await _collect(VersionScan(merge, order), query)
+
+    with replicas.in_flight.work():
+        resumed = _Resumed(key.encode() + AFTER_COMPANIONS if key else b"")
+        if version_id and key.startswith(prefix):
+            resumed = await _resume(replicas, found.bucket_id, quorum, key, version_id, latest)
+        first = query.first_scan(found.bucket_id, resumed.after, quorum)
+        return await replicas.scanner.scan(quorum, first, collect)
+
+
+async def _resume(
+    replicas: Replicas,
+    bucket_id: bytes,
+    quorum: QuorumOptions,
+    key: str,
+    version_id: str,
+    latest: int,
+) -> _Resumed:
+    """Return where a listing goes on after a version. `latest` is the `latest_null`."""
+
+    async def look(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
+        """Return the version `null` and the newest version."""
+        order, null = VersionOrder(latest_null=latest), None
+        ready = list[FileVersion]()
+        while not ready and (found := await merge.next()) is not None:
+            ready = order.add(found[0].decode(), found[1])
+            null = null or order.null
+        return null, next(iter(ready or order.finish()), None)
+
+    null, newest = await replicas.scan_file(bucket_id, quorum, key, NEWEST, look)
+    if version_id == NULL:
+        if null is None:
+            # It was deleted since the last page. Begin again with the file's newest version,
+            # because to list a version twice is better than to leave one out.
+            return _Resumed(key.encode())
+        after = record_key(key, make_id(null_place(null, latest), SALT_MAX))
+        return _Resumed(after.encode(), key, is_latest=False)
+    if null is not None and null_place(null, latest) > stamp_of(version_id):
+        null = None  # It was listed before.
+    is_latest = null is not None
+    if newest is not None and newest.id != NULL:
+        is_latest = newest.id > version_id
+    return _Resumed(record_key(key, version_id).encode(), key, null, is_latest)
+
+
+async def _collect(versions: VersionScan, query: PageQuery) -> VersionPage:
+    prefix, delimiter, start_key, limit = query
+    found: list[FileVersion] = []
+    prefixes: list[str] = []
+    last = "", ""
+    while (version := await versions.next()) is not None:
+        group = group_of(version.key, prefix, delimiter)
+        if group and group == start_key:
+            versions.skip(group)
+            continue
+        if len(found) + len(prefixes) >= limit:
+            return VersionPage(versions=tuple(found), prefixes=tuple(prefixes), next=last)
+        if group:
+            prefixes.append(group)
+            versions.skip(group)
+            last = group, ""
+        else:
+            found.append(version)
+            last = version.key, version.id
+    return VersionPage(versions=tuple(found), prefixes=tuple(prefixes), next=None)

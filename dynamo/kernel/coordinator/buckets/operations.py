@@ -1,0 +1,159 @@
+"""The operations on buckets that a client can ask for. `Coordinator` adds those on files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from dynamo.errors import NoSuchBucket
+from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
+from dynamo.kernel.coordinator.client_left import never_leaves
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.requests import STRICT, Attempt
+from dynamo.kernel.coordinator.scans import FETCH, MergedScan
+from dynamo.kernel.coordinator.seams import DeletionCheck
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import version_id_of
+from dynamo.kernel.wire.peer_messages import Scan
+
+
+class BucketOperations:
+    """The half of `Coordinator` that creates, changes, finds and deletes buckets."""
+
+    def __init__(self, replicas: Replicas, locks: DeletionCheck | None) -> None:
+        self.replicas, self.locks = replicas, locks
+        self.buckets, self.totals = replicas.buckets, replicas.totals
+        self.closing = BucketClosing(replicas.buckets, replicas.clock, replicas.rng)
+
+    async def create_bucket(
+        self,
+        name: str,
+        properties: BucketProperties,
+        *,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_leaves,
+    ) -> tuple[str, Bucket]:
+        """Create a bucket, and return when every member that is up has stored it.
+
+        The result has the name of the coordinating node and the bucket. Raises `BucketExists` and
+        `QuorumNotMet`.
+        """
+        self.replicas.require_joined()
+        made = await self.buckets.make(
+            name, properties, change=False, attempt=attempt, client_left=client_left
+        )
+        return made.coordinator, made.bucket
+
+    async def put_bucket(
+        self,
+        name: str,
+        properties: BucketProperties,
+        *,
+        edit: Callable[[BucketProperties], BucketProperties] | None = None,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_leaves,
+    ) -> tuple[str, Bucket, bool]:
+        """Create a bucket, or change the properties of an existing one, by `edit` if it is given.
+
+        The result also has a flag that is True for a new bucket.
+        """
+        self.replicas.require_joined()
+        made = await self.buckets.make(
+            name, properties, change=True, edit=edit, attempt=attempt, client_left=client_left
+        )
+        return made.coordinator, made.bucket, made.new
+
+    async def change_documents(
+        self,
+        name: str,
+        edit: Callable[[BucketProperties], Mapping[str, str]],
+        *,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_leaves,
+    ) -> Bucket:
+        """Change documents of a bucket, as in `BucketCoordinator.change_documents`."""
+        self.replicas.require_joined()
+        return await self.buckets.change_documents(
+            name, edit, attempt=attempt, client_left=client_left
+        )
+
+    async def delete_bucket(
+        self,
+        name: str,
+        *,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_leaves,
+    ) -> tuple[str, Bucket]:
+        """Delete a bucket with all its files.
+
+        Raises `NoSuchBucket` and `QuorumNotMet`, and the refusal of `locks` if there are files.
+        """
+        refusal = None
+        try:
+            found = await self.find_bucket(name)
+        except NoSuchBucket:
+            if attempt is None:  # Else an earlier try may have deleted it, and gets its answer.
+                raise
+        else:
+            refusal = None if self.locks is None else self.locks.refusal(found)
+        if refusal is not None:
+            return await self.delete_empty_bucket(
+                name, refusal, attempt=attempt, client_left=client_left
+            )
+        made = await self.buckets.delete(name, attempt=attempt, client_left=client_left)
+        return made.coordinator, made.bucket
+
+    async def delete_empty_bucket(
+        self,
+        name: str,
+        refusal: Exception,
+        *,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_leaves,
+    ) -> tuple[str, Bucket]:
+        """Delete a bucket, as in `BucketClosing.delete_if_empty`. If it has files, raise `refusal`.
+
+        Old versions and delete markers count as files.
+        """
+        self.replicas.require_joined()
+
+        async def require_empty() -> None:
+            if await self._has_files(name):
+                raise refusal
+
+        made = await self.closing.delete_if_empty(
+            name, require_empty, attempt=attempt, client_left=client_left
+        )
+        return made.coordinator, made.bucket
+
+    async def _has_files(self, name: str) -> bool:
+        async def find(records: MergedScan) -> bool:
+            while (found := await records.next()) is not None:
+                if version_id_of(found[0].decode()) and found[1].siblings():
+                    return True
+            return False
+
+        bucket = await self.replicas.find_bucket(name)
+        quorum = self.replicas.quorum_for(bucket, STRICT, "listing")
+        first = Scan(bucket.bucket_id, b"", b"", FETCH, quorum.strict)
+        with self.replicas.in_flight.work():
+            return await self.replicas.scanner.scan(quorum, first, find)
+
+    async def find_bucket(self, name: str) -> Bucket:
+        """Return a bucket.
+
+        Raises `NoSuchBucket` only if most members confirm that there is none, else `QuorumNotMet`.
+        """
+        return await self.replicas.find_bucket(name)
+
+    async def list_buckets(self) -> list[Bucket]:
+        """Return all buckets that this node knows, sorted by name."""
+        self.replicas.require_joined()
+        return await self.buckets.list_all()
+
+    async def count_files(self, buckets: Sequence[Bucket]) -> Mapping[str, BucketTotal]:
+        """Return the number of files and their size for each of these buckets, by name.
+
+        If no member answers, the result is empty.
+        """
+        return await self.totals.of(buckets)

@@ -1,0 +1,39 @@
+"""The files of a bucket without versioning: each is the record under its own key."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+import attrs
+
+from dynamo.kernel.coordinator.listing import PageQuery, collect_page
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions, WriteResult
+from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Record
+
+
+@attrs.frozen
+class PlainFiles:
+    """The `Files` of the Dynamo paper."""
+
+    replicas: Replicas
+
+    def write(self, bucket: Bucket, key: str, order: WriteOrder) -> Awaitable[WriteResult]:
+        return self.replicas.writer.write(order)
+
+    def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
+        return self.replicas.read(bucket, key, options)
+
+    async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> Record:
+        answers = await self.replicas.reader.read(bucket.bucket_id, key.encode(), quorum, False)
+        return answers.record
+
+    async def locate(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> str:
+        return key
+
+    def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Awaitable[Page]:
+        first = query.first_scan(bucket.bucket_id, query.start_after.encode(), quorum)
+        return self.replicas.scanner.scan(quorum, first, lambda found: collect_page(found, query))

@@ -1,0 +1,155 @@
+"""The records of the cluster, as one node reads, writes and scans them by quorums.
+
+This is the layer below files: it knows nothing of versioning, conditions or bodies. `Coordinator`
+stands on it, and so does every feature that has to handle single records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import TypeVar
+
+from dynamo.errors import NotReady
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions, resolve_options
+from dynamo.kernel.coordinator.read_repair import ReadRepair
+from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaAnswers
+from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
+from dynamo.kernel.coordinator.scans import MergedScan, Scanner
+from dynamo.kernel.coordinator.write_back import WriteBack
+from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.coordinator.writes import WriteCoordinator
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import record_key
+from dynamo.kernel.model.record import RETRY_KEY_BYTES, WRITE_BYTES, RecordId
+from dynamo.kernel.wire.peer_messages import Scan
+
+WRITING = ("write", "delete")
+"""Operations that have to reach both rings while the ring changes."""
+
+T = TypeVar("T")
+
+
+class Replicas:
+    """The replicas of all buckets and records, as this node reaches them."""
+
+    def __init__(
+        self,
+        buckets: BucketCoordinator,
+        writer: WriteCoordinator,
+        reader: ReadCoordinator,
+        rng: Random,
+    ) -> None:
+        self.buckets, self.writer, self.reader, self.rng = buckets, writer, reader, rng
+        self.replication = replication = writer.replication
+        self.view, self.clock = view, clock = replication.view, replication.clock
+        self.preferences = preferences = writer.preferences
+        self.in_flight = replication.in_flight
+        """The requests in progress. If the ring has changed, previous owners delete their copies
+        only after every request that began before has ended."""
+        self.totals = BucketTotals(view, clock, buckets.defaults)
+        self.scanner = Scanner(view, clock, reader)
+        self.repairer = ReadRepair(view, preferences, clock, replication.counted, self.in_flight)
+        self.write_back = WriteBack(replication, preferences, writer.wall_ms, reader.lateness)
+
+    def wall_ms(self) -> int:
+        """Return the time, in milliseconds since 1970."""
+        return self.writer.wall_ms()
+
+    def stamp(self, after: int = 0) -> int:
+        """Return a new stamp of this node's hybrid clock, which is higher than `after`."""
+        return self.writer.hybrid.tick(self.writer.wall_ms(), after)
+
+    def write_id(self, attempt: Attempt | None) -> bytes:
+        """Return the id of a write: the one that all tries of its request share, or a new one."""
+        return self.rng.randbytes(WRITE_BYTES) if attempt is None else attempt.write
+
+    def first_attempt(self) -> Attempt:
+        """Return a retry key for a request without one, so that records remember its write."""
+        return Attempt(self.rng.randbytes(RETRY_KEY_BYTES), first=True)
+
+    def require_joined(self) -> None:
+        """Raise `NotReady` if this node has not joined its cluster yet."""
+        if not self.view.joined:
+            raise NotReady(self.view.why_not_joined())
+
+    def find_bucket(self, name: str) -> Awaitable[Bucket]:
+        """Return a bucket, as `BucketCoordinator.find` does, once this node has joined."""
+        self.require_joined()
+        return self.buckets.find(name)
+
+    def latest_of(self, bucket: Bucket) -> Bucket:
+        """Return what this node knows of the same generation of a bucket now."""
+        known = self.buckets.buckets.get(bucket.name)
+        return known if known.generation == bucket.generation and known.is_there else bucket
+
+    def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
+        """Return the replication options of a request.
+
+        A write has to reach both rings while the ring changes, so the larger ring limits `n`.
+        """
+        members = len(self.view.ring.hosts)
+        if self.view.second_ring is not None and operation in WRITING:
+            members = max(members, len(self.view.second_ring.hosts))
+        defaults = self.buckets.defaults
+        return resolve_options(options, bucket.properties, defaults, members, operation)
+
+    def write(self, order: WriteOrder) -> Awaitable[WriteResult]:
+        """Write one record, and return when W replicas have it (`WriteCoordinator.write`)."""
+        return self.writer.write(order)
+
+    async def read(
+        self, bucket: Bucket, key: str, options: RequestOptions, version_id: str = ""
+    ) -> ReadResult:
+        """Ask R replicas for the record of a key, or for that of one of its versions.
+
+        Owners that lack something get the merged record. The client waits for that only if the
+        quorum is exact and no majority has the record yet. Raises `QuorumNotMet`.
+        """
+        quorum = self.quorum_for(bucket, options, "read")
+        raw = (record_key(key, version_id) if version_id else key).encode()
+        since = self.in_flight.enter()
+        try:
+            answers = await self.reader.read(bucket.bucket_id, raw, quorum, True)
+            if not answers.are_equal or self.view.second_ring is not None:
+                await self._bring_up_to_date((bucket.bucket_id, raw), answers, quorum, since)
+        finally:
+            self.in_flight.leave(since)
+        return ReadResult(
+            bucket=bucket,
+            key=key,
+            coordinator=self.view.name,
+            replicas=answers.replicas,
+            record=answers.record,
+            clocks={name: record.context for name, record in answers.records.items()},
+            version_id=version_id,
+        )
+
+    async def _bring_up_to_date(
+        self, record_id: RecordId, answers: ReplicaAnswers, quorum: QuorumOptions, since: int
+    ) -> None:
+        """Send what a read has found to owners that lack it."""
+        record, copies, sent = answers.record, answers.records, tuple[str, ...]()
+        if quorum.is_exact:
+            sent = await self.write_back.confirm(record_id, record, copies, quorum, since)
+        if not all(name in sent or c.has_same_versions(record) for name, c in copies.items()):
+            self.repairer.repair(*record_id, answers, quorum, since)
+
+    def scan_file(
+        self,
+        bucket_id: bytes,
+        quorum: QuorumOptions,
+        key: str,
+        fetched: int,
+        use: Callable[[MergedScan], Awaitable[T]],
+        *,
+        full: bool = False,
+    ) -> Awaitable[T]:
+        """Return the result of `use`, which reads the record of a file and its companions.
+
+        `fetched` records are asked for at first, with their contents if `full` is true.
+        """
+        first = Scan(bucket_id, b"", key.encode(), fetched, quorum.strict, file=True, full=full)
+        return self.scanner.scan(quorum, first, use)

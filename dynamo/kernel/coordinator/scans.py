@@ -1,0 +1,375 @@
+"""Scans of a bucket: its records in the order of their keys, as listings need them.
+
+A scan asks enough nodes to get R answers for every partition. Each node returns its keys in order,
+and the results are merged key by key. So a key is listed if a read of it would find the file.
+
+A page has every file that was written before the page was requested and not deleted since, even if
+nodes go down or come back meanwhile. For that, a node that still waits for hints counts only
+together with the nodes that keep them.
+
+If the record of a key is corrupt on a node, the key is read from its other owners. If they cannot
+tell either, the page shows the key as unreadable, because there may be a file.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, TypeVar
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from dynamo.errors import DynamoError, QuorumNotMet
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.reads import ReadCoordinator
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.record import EMPTY, UNREADABLE, Record
+from dynamo.kernel.ring.preference_list import covering_nodes
+from dynamo.kernel.wire import peer_messages
+
+FETCH = 128
+"""Keys fetched from a node at a time, and merged here without a pause for other requests."""
+FETCH_GROUPED = 100
+"""Keys fetched at a time if the listing has a delimiter."""
+PATIENCE_S = 2.0
+"""Seconds that a node may take for one fetch before the listing goes on without it."""
+READS_AT_ONCE = 32
+"""Keys with a corrupt record that one listing reads from their other owners at the same time."""
+
+RETRY_S = 0.1
+"""Seconds between two tries if too few nodes can take part."""
+RETRY_FOR_S = 1.0
+"""Seconds after which a listing gives up if too few nodes can take part."""
+
+
+AFTER_ALL = b"\xff"
+"""A byte that UTF-8 never uses. A prefix followed by it sorts after all keys with the prefix."""
+
+T = TypeVar("T")
+
+
+@attrs.define(eq=False)
+class Scanner:
+    """The part of a node that reads the records of a bucket in order."""
+
+    view: ClusterView
+    clock: IReactorTime
+    reader: ReadCoordinator
+    """Reads a key whose record is corrupt on one of the nodes."""
+    _covers: dict[object, tuple[str, ...] | None] = attrs.field(factory=dict)
+    """The nodes to ask, by ring, health and options. The choice takes long in a large cluster."""
+
+    async def scan(
+        self,
+        quorum: QuorumOptions,
+        first: peer_messages.Scan,
+        use: Callable[[MergedScan], Awaitable[T]],
+    ) -> T:
+        """Return the result of `use`, which reads keys in order from enough nodes.
+
+        `first` asks for the first keys. If a node fails, all begins again with other nodes. If too
+        few owners can read a key, its record is `UNREADABLE`. Raises `QuorumNotMet`.
+        """
+        first = msgspec.structs.replace(first, marks_corrupt=True)
+        briefly = attrs.evolve(quorum, timeout=min(quorum.timeout, PATIENCE_S))
+
+        def read(key: bytes) -> Coroutine[Any, Any, Record]:
+            return self.reader.read_stripped(first.bucket_id, key, briefly)
+
+        avoided: set[str] = set()
+        aside: set[str] = set()
+        until = self.clock.seconds() + min(quorum.timeout, RETRY_FOR_S)
+        while True:
+            nodes = self._cover(quorum, frozenset(avoided), first)
+            if nodes is None:
+                if not avoided or self.clock.seconds() >= until:
+                    names = ", ".join(sorted(avoided))
+                    why = f"cannot take part: {names}" if names else "too few nodes are up"
+                    raise QuorumNotMet("listing", 0, quorum.r, why)
+                # A node that has just started may keep hints for others. Until it has said so, they
+                # cannot take part, which usually lasts only a moment.
+                await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
+                avoided.clear()
+                continue
+            beside = tuple(sorted(aside - avoided - set(nodes)))
+            scans = self._scans(quorum, nodes, beside, first)
+            try:
+                return await use(MergedScan(scans, quorum.keeps_latest, read))
+            except _NodeUnusable as failed:
+                avoided.add(failed.node)
+            except _Awaits as waits:
+                # The node counts only together with those that keep hints for it, so they are asked
+                # as well. Leaving the node out would lose the keys that only it has.
+                if waits.names & avoided:
+                    avoided.add(waits.node)
+                aside |= waits.names
+
+    def _cover(
+        self, quorum: QuorumOptions, avoided: frozenset[str], first: peer_messages.Scan
+    ) -> tuple[str, ...] | None:
+        """Return the nodes to ask, None if too few can answer.
+
+        Suspect owners are preferred to fallbacks, which have nothing written before the owner went
+        down.
+        """
+        ring, view = self.view.ring, self.view
+        rankings = []
+        if first.file:
+            rankings = [ring.ranking(ring.partition(first.bucket_id, first.prefix))]
+            if not avoided:  # This is the usual case, and so it has to be quick.
+                found = covering_nodes(
+                    rankings, quorum.listed, quorum.r, view.is_healthy, True, view.name
+                )
+                if found is not None:
+                    return found
+        names = [m.name for m in ring.members]
+        healthy = frozenset([name for name in names if view.is_healthy(name)])
+        there = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided
+        failed, healthy = healthy & avoided, healthy - avoided
+        if rankings:
+            return self._choose(quorum, rankings, healthy, there, failed)
+        case = (ring.version, healthy, there, failed, quorum.listed, quorum.r, quorum.strict)
+        if case not in self._covers:
+            if len(self._covers) > 64:
+                self._covers.clear()
+            rankings = [ring.ranking(p) for p in range(ring.partitions)]
+            self._covers[case] = self._choose(quorum, rankings, healthy, there, failed)
+        return self._covers[case]
+
+    def _choose(
+        self,
+        quorum: QuorumOptions,
+        rankings: Sequence[Sequence[str]],
+        healthy: frozenset[str],
+        there: frozenset[str],
+        failed: frozenset[str],
+    ) -> tuple[str, ...] | None:
+        """Return the nodes to ask about some partitions, None if too few can answer.
+
+        `there` are the nodes that may be up, and `failed` those that are healthy but could not
+        answer this listing.
+        """
+        tries = ((healthy, True), (there, True), (there | failed, quorum.strict))
+        for names, strict in tries:
+            of, me = names.__contains__, self.view.name
+            found = covering_nodes(rankings, quorum.listed, quorum.r, of, strict, me, failed)
+            if found is not None:
+                return found
+        return None
+
+    def _scans(
+        self,
+        quorum: QuorumOptions,
+        nodes: tuple[str, ...],
+        beside: tuple[str, ...],
+        first: peer_messages.Scan,
+    ) -> list[NodeScan]:
+        """Return one scan for each node. The nodes in `beside` only add what they keep for
+        others. Contents are sent by one node only."""
+        plain = msgspec.structs.replace(first, full=False) if first.full else first
+        return [
+            NodeScan(
+                self.view,
+                self.clock,
+                node,
+                None if node in beside else frozenset((*nodes, *beside)),
+                plain if number else first,
+                min(quorum.timeout, PATIENCE_S),
+            )
+            for number, node in enumerate((*nodes, *beside))
+        ]
+
+
+class _NodeUnusable(Exception):
+    """A failure that keeps a node from taking part in this listing."""
+
+    def __init__(self, node: str) -> None:
+        super().__init__(node)
+        self.node = node
+
+
+class _Awaits(Exception):
+    """An answer of `node` that counts only together with those of `names`, which were not asked."""
+
+    def __init__(self, node: str, names: frozenset[str]) -> None:
+        super().__init__(node)
+        self.node = node
+        self.names = names
+
+
+class NodeScan:
+    """The keys of one node in order, fetched as they are needed.
+
+    `nodes` are all nodes that the listing asks. It is None if this node is asked only for the
+    hinted records that it keeps for others.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        clock: IReactorTime,
+        node: str,
+        nodes: frozenset[str] | None,
+        first: peer_messages.Scan,
+        timeout: float,
+    ) -> None:
+        self._view = view
+        self._clock = clock
+        self.node = node
+        self.nodes = nodes
+        self._next = first
+        self._timeout = timeout
+        self._done = False
+        self._begun = False
+        self.entries: deque[tuple[bytes, Record]] = deque()
+        self.corrupt = set[bytes]()
+        """The fetched keys whose records are corrupt on the node."""
+
+    @property
+    def needs_fetch(self) -> bool:
+        """Return True if the node's next key is not known yet."""
+        return not self.entries and not self._done
+
+    def has_next(self, key: bytes) -> bool:
+        """Return True if this is the node's next key."""
+        return bool(self.entries) and self.entries[0][0] == key
+
+    async def fetch(self) -> None:
+        """Fetch the next keys.
+
+        Raises `_NodeUnusable` if the node fails, and `_Awaits` if its answer counts only with
+        others.
+        """
+        if self._begun:
+            await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
+        self._begun = True
+        asked = self._view.replica(self.node).call(self._next)
+        asked.addTimeout(self._timeout, self._clock, _timed_out(self.node))
+        try:
+            reply = await asked
+        except DynamoError:
+            raise _NodeUnusable(self.node) from None
+        assert isinstance(reply, peer_messages.ScanReply)
+        lacking = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
+        if lacking:
+            raise _Awaits(self.node, lacking)
+        self.entries.extend(reply.entries)
+        self.corrupt.update(reply.corrupt)
+        self._done = reply.done
+        if reply.entries and not reply.done:
+            # A search for the newest version of a file begins with few records. If these versions
+            # were deleted, many more may be, so fetch many at a time, and without contents.
+            limit = max(self._next.limit, FETCH_GROUPED)
+            self._next = msgspec.structs.replace(
+                self._next, after=reply.entries[-1][0], limit=limit, full=False
+            )
+
+    def skip(self, group: bytes) -> None:
+        """Skip all keys that begin with `group`, including those that were not fetched yet."""
+        while self.entries and self.entries[0][0].startswith(group):
+            self.entries.popleft()
+        if not self.entries and not self._done:
+            after = max(self._next.after, group + AFTER_ALL)
+            self._next = msgspec.structs.replace(self._next, after=after)
+
+
+@attrs.define(eq=False)
+class MergedScan:
+    """The scans of several nodes, merged key by key."""
+
+    scans: list[NodeScan]
+    latest: bool
+    read: Callable[[bytes], Coroutine[Any, Any, Record]]
+    """Reads a key whose record is corrupt on one of the nodes."""
+
+    copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
+    """If this is a list, it gets each key with its merged record and the record of each node."""
+
+    _read_alone: dict[bytes, Record | Failure] = attrs.field(factory=dict)
+    """The last results of `read`, by key, and all its failures."""
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """Return the names of the nodes that are asked."""
+        return tuple(scan.node for scan in self.scans)
+
+    async def next(self) -> tuple[bytes, Record] | None:
+        """Return the next key and its merged record, None at the end. Raises `QuorumNotMet`."""
+        await _fetch_all([scan for scan in self.scans if scan.needs_fetch])
+        heads = [s.entries[0][0] for s in self.scans if s.entries]
+        if not heads:
+            return None
+        key = min(heads)
+        record, is_corrupt = EMPTY, False
+        if self.copies is not None:
+            held = {s.node: s.entries[0][1] for s in self.scans if s.has_next(key)}
+        for scan in self.scans:
+            if scan.entries and scan.entries[0][0] == key:
+                _, known = scan.entries.popleft()
+                if record is EMPTY:
+                    record = known
+                elif not record.has_same_versions(known):  # `merge` also looks for contents.
+                    record = record.merge(known, latest=self.latest)
+                is_corrupt = is_corrupt or key in scan.corrupt
+        if is_corrupt:
+            record = await self._read_corrupt(key)
+        if self.latest:
+            record = record.newest()
+        if self.copies is not None and record is not UNREADABLE:
+            self.copies.append((key, record, held))
+        return key, record
+
+    async def _read_corrupt(self, key: bytes) -> Record:
+        """Return the record of a key that is corrupt on one of the nodes."""
+        if key not in self._read_alone:
+            # A damaged disk may have many of them. One after another would take too long, and all
+            # at once would keep the other nodes from serving their clients.
+            corrupt = set[bytes]().union(*[scan.corrupt for scan in self.scans])
+            keys = sorted([each for each in corrupt if each >= key])[:READS_AT_ONCE]
+            reads = [Deferred.fromCoroutine(self.read(each)) for each in keys]
+            results = await DeferredList(reads, consumeErrors=True)
+            for past in [k for k, known in self._read_alone.items() if isinstance(known, Record)]:
+                del self._read_alone[past]
+            self._read_alone.update(zip(keys, [result for _, result in results], strict=True))
+        found = self._read_alone[key]
+        if isinstance(found, Record):
+            return found
+        if not found.check(QuorumNotMet):
+            found.raiseException()
+        return UNREADABLE
+
+    def require_readable(self, key: bytes) -> None:
+        """Raise `QuorumNotMet` if the record of this key was shown as `UNREADABLE`."""
+        found = self._read_alone.get(key)
+        if isinstance(found, Failure):
+            found.raiseException()
+
+    def skip(self, group: bytes) -> None:
+        """Skip all keys that begin with `group`."""
+        for scan in self.scans:
+            scan.skip(group)
+
+
+async def _fetch_all(scans: Sequence[NodeScan]) -> None:
+    """Fetch the next keys of several nodes at the same time. Raises what `NodeScan.fetch` does."""
+    if len(scans) < 2:
+        for scan in scans:
+            await scan.fetch()
+        return
+    try:
+        fetches = [Deferred.fromCoroutine(scan.fetch()) for scan in scans]
+        await gatherResults(fetches, consumeErrors=True)
+    except FirstError as error:
+        error.subFailure.raiseException()
+
+
+def _timed_out(node: str) -> Callable[[object, float], object]:
+    def late(result: object, seconds: float) -> object:
+        raise _NodeUnusable(node)
+
+    return late
