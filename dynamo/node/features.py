@@ -87,7 +87,7 @@ class Features:
     def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
         self._kernel, self._preparation = kernel, preparation
         config, env, coordinator = preparation.config, kernel.env, kernel.coordinator
-        forwarded = FirstReleaseRequests(coordinator.writer, coordinator.buckets)
+        forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(forwarded.handlers())
         assert isinstance(coordinator.seams.cipher, Encryption)
         self.encryption = coordinator.seams.cipher

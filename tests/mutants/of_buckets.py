@@ -154,7 +154,7 @@ MUTANTS = (
         ("I12",),
         (
             Edit(
-                f"{LISTING}:_collect",
+                f"{LISTING}:collect_page",
                 "return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last)",
                 "return Page(objects=tuple(objects[:-1]), prefixes=tuple(prefixes), next=last)",
             ),

@@ -150,7 +150,7 @@ def _() -> bool:
     cluster = TestCluster(5)
     seen = {
         cluster.nodes[name]
-        .coordinator.preferences.preference_list(BUCKET_ID, b"k", 3, False)
+        .coordinator.replicas.preferences.preference_list(BUCKET_ID, b"k", 3, False)
         .owners
         for name in cluster.names
     }

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.requests import (
     Attempt,
     ReadResult,
     RequestOptions,
     Upload,
-    VersionPage,
     WriteResult,
 )
 from dynamo.kernel.model.formats.versions import VERSIONING
@@ -90,8 +90,8 @@ class VersionedBucket:
         asked: Any = {"prefix": "", "delimiter": "", **more}
         coordinator = self.cluster.nodes[at].coordinator
         return self.cluster.run(
-            coordinator.list_versions(
-                "b", start_after=start_after, limit=limit, options=STRICT, **asked
+            list_file_versions(
+                coordinator, "b", start_after=start_after, limit=limit, options=STRICT, **asked
             )
         )
 

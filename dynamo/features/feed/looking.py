@@ -19,6 +19,7 @@ from dynamo.features.feed.messages import FeedLook, FeedLookReply
 from dynamo.features.feed.rules.copies import FileCopy, FileRecords, FileState, merge_records
 from dynamo.features.feed.rules.page import FileFinding, PageWork
 from dynamo.features.feed.rules.position import Scope
+from dynamo.features.versioning.reader import find_newest
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -59,11 +60,11 @@ class Looker:
         """Return what is found of some files. Those that too few owners can tell are missing."""
         coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
         quorum = attrs.evolve(coordinator.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True)
-        prefer = coordinator.preferences.preference_list
+        prefer = coordinator.replicas.preferences.preference_list
         owners = {file: prefer(bucket_id, file, quorum.copies, True) for file in files}
         findings: dict[bytes, FileFinding] = {}
         slow: dict[bytes, Deferred[FileFinding | None]] = {}
-        in_flight = coordinator.repairer.in_flight
+        in_flight = coordinator.replicas.in_flight
         since = in_flight.enter()
         try:
             for file, copies in (await self._fetch_copies(owners)).items():
@@ -89,7 +90,7 @@ class Looker:
             for name in self.page.holders[file].union(preference.all_owners):
                 wanted[name].append(file)
         view = self.coordinator.view
-        poll = Poll[str, PeerReply](self.coordinator.writer.clock)
+        poll = Poll[str, PeerReply](self.coordinator.clock)
         for name in sorted(self.members & wanted.keys()):
             log = self.page.logs.get(name)
             after = log.last if log is not None and log.is_at_end else 0
@@ -158,8 +159,8 @@ class Looker:
             for key, record in merged.by_key(file).items():
                 held = {name: records.get(key, EMPTY) for name, records in by_key.items()}
                 place = (self.bucket.bucket_id, key)
-                await coordinator.write_back.confirm(place, record, held, quorum, since)
-            newest, _ = await coordinator.versions.newest(self.bucket, quorum, file.decode())
+                await coordinator.replicas.write_back.confirm(place, record, held, quorum, since)
+            newest, _ = await find_newest(coordinator.replicas, self.bucket, quorum, file.decode())
         except DynamoError as error:
             corrupt = copies.keys() - sound.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt):

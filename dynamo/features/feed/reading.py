@@ -90,7 +90,7 @@ class FeedReader:
 
     @property
     def _clock(self) -> IReactorTime:
-        return self.coordinator.writer.clock
+        return self.coordinator.clock
 
     async def read(
         self,
@@ -129,7 +129,7 @@ class FeedReader:
     async def _listen(self, name: str) -> Bucket:
         """Return a bucket, when its members know that a reader may come back within `keep_ms`."""
         coordinator = self.coordinator
-        bucket, now_ms = await coordinator.find_bucket(name), coordinator.writer.wall_ms()
+        bucket, now_ms = await coordinator.find_bucket(name), coordinator.wall_ms()
         until_ms = listened_until_ms(bucket.properties)
         if until_ms >= now_ms + self.keep_ms:
             return bucket
@@ -148,7 +148,7 @@ class FeedReader:
 
     async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
         """Return the position at the present ends of the logs, before or behind all files."""
-        position = Position(bucket.bucket_id, 0, self.coordinator.writer.wall_ms())
+        position = Position(bucket.bucket_id, 0, self.coordinator.wall_ms())
         news = await self._fetch_news(position, scope, 1, is_waiting=False)
         read = {tag_of(name): each.log.last for name, each in news.items()}
         return Position(
@@ -195,7 +195,7 @@ class FeedReader:
     ) -> _Outcome:
         if position.bucket_id != bucket.bucket_id:
             raise PositionExpired("This position is of another bucket, or of a deleted one.")
-        coordinator, asked_ms = self.coordinator, self.coordinator.writer.wall_ms()
+        coordinator, asked_ms = self.coordinator, self.coordinator.wall_ms()
         news = await self._fetch_news(position, scope, limit, is_waiting=is_waiting)
         members = self._members()
         page = PageWork(position, news, set(members), limit, with_minor=scope.with_minor)
@@ -240,7 +240,7 @@ class FeedReader:
         first, remembered = take_orders(news, start.order, limit)
         await self._look(attrs.evolve(held, page=page, members=set(news), order=remembered))
         position, has_more = page.finish_ahead(before.position, first + limit)
-        found = _changes_of(page, held.bucket, first, self.coordinator.writer.wall_ms())
+        found = _changes_of(page, held.bucket, first, self.coordinator.wall_ms())
         newer = {change.key for change in found}
         changes = (*(each for each in before.changes if each.key not in newer), *found)
         # A reader that gets changes from here must not believe that it has all.

@@ -46,8 +46,8 @@ from dynamo.features.versioning.version_changes import remove_version, replace_v
 from dynamo.features.versioning.version_scan import VersionScan
 from dynamo.kernel.coordinator.client_left import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.listing import FETCH, MergedScan
 from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
 from dynamo.kernel.model.formats.versions import NULL, make_id
@@ -76,7 +76,7 @@ class FileExpiry:
         # The rules are applied again for each change. Clients may lock a version meanwhile, or
         # delete the delete marker above it.
         while len(done) < CHANGES_MAX:
-            client_left = require_recent_read(self.coordinator.writer.clock)
+            client_left = require_recent_read(self.coordinator.clock)
             try:
                 found = await self.coordinator.find_bucket(bucket)
                 change = await self._next(found, key)
@@ -129,7 +129,7 @@ class FileExpiry:
             return None if marker is None else (marker, "delete")
 
         quorum = coordinator.quorum_for(bucket, STRICT, "read")
-        return await coordinator.versions.scan(bucket.bucket_id, quorum, key, FETCH, look)
+        return await coordinator.replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, look)
 
     async def _hide(
         self, bucket: Bucket, file: FileVersion, client_left: Callable[[], bool]

@@ -219,7 +219,7 @@ class MirrorsApi:
 
         def edit(properties: BucketProperties) -> dict[str, str]:
             others = [mirror for mirror in mirrors_of(properties) if mirror.id != ended.id]
-            return replace_mirrors(properties, others, coordinator.writer.wall_ms())
+            return replace_mirrors(properties, others, coordinator.wall_ms())
 
         left = mirrors_of((await coordinator.change_documents(source.name, edit)).properties)
         remote = remotes.all().get(ended.remote)
@@ -313,7 +313,7 @@ class MirrorsApi:
         def edit_all(properties: BucketProperties) -> dict[str, str]:
             known, now_ms = (
                 {m.route: m for m in mirrors_of(properties)},
-                coordinator.writer.wall_ms(),
+                coordinator.wall_ms(),
             )
             known[route] = edit(known.get(route), now_ms)
             return replace_mirrors(properties, list(known.values()), now_ms)

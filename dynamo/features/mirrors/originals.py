@@ -16,8 +16,8 @@ from dynamo.features.mirrors.other_store.refusals import StoreRefused
 from dynamo.features.mirrors.rules.last_copies import Copy, Known, Risk, Ruling
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.listing import FETCH, MergedScan
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
+from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.versions import NULL, stamp_of, version_id_of
@@ -177,10 +177,10 @@ class Originals:
                     raise DeliveryFailed(f"The file has more than {VERSIONS_MAX} versions.")
             return found
 
-        in_flight, bucket_id = self.coordinator.repairer.in_flight, self.bucket.bucket_id
+        in_flight, bucket_id = self.coordinator.replicas.in_flight, self.bucket.bucket_id
         since = in_flight.enter()
         try:
-            found = await self.coordinator.versions.scan(
+            found = await self.coordinator.replicas.scan_file(
                 bucket_id, quorum, wanted.key, FETCH, collect
             )
         finally:
@@ -233,7 +233,7 @@ class Originals:
 
     def _wait_for_owners(self, wanted: Wanted) -> None:
         """Raise `NotReady` if the owners may still get the version that the feed has reported."""
-        is_young = self.coordinator.writer.wall_ms() < wanted.changed_ms + CATCH_UP_MS
+        is_young = self.coordinator.wall_ms() < wanted.changed_ms + CATCH_UP_MS
         if wanted.reported is not None and is_young:
             raise NotReady("The owners of the file do not have its newest version yet.")
 

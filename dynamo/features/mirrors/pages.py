@@ -14,6 +14,7 @@ from dynamo.features.mirrors.other_store.remote_bucket import PAGE, Listed
 from dynamo.features.mirrors.reading_back import modified_ms
 from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Caution
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.versions import NULL
@@ -92,7 +93,8 @@ async def read_page(copier: Copier, after: str) -> PairedPage:
         there += more
         if len(there) > VERSIONS_MAX:
             break
-    here = await copier.coordinator.list_versions(
+    here = await list_file_versions(
+        copier.coordinator,
         copier.bucket.name,
         prefix=prefix,
         delimiter="",

@@ -33,6 +33,7 @@ from dynamo.features.object_lock.rules import (
     retention_of,
     why_locked,
 )
+from dynamo.features.quotas.service import excess
 from dynamo.features.s3.multipart.unfinished import find_parts, gather, join_chunks, remove_upload
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
@@ -67,7 +68,7 @@ def greet(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeti
         has_versions=bool(versioning_of(properties)),
         encrypts=default_key(bucket) is not None,
         has_mirrors=_has_mirrors(bucket),
-        now_ms=coordinator.writer.wall_ms(),
+        now_ms=coordinator.wall_ms(),
     )
 
 
@@ -95,10 +96,10 @@ class Receiver:
 
     async def _reply(self, offer: Offer) -> Reply:
         # No tombstone is purged between the read and the write.
-        in_flight = self.coordinator.repairer.in_flight
+        in_flight = self.coordinator.replicas.in_flight
         since = in_flight.enter()
         try:
-            check_offer(offer, self.coordinator.writer.wall_ms())
+            check_offer(offer, self.coordinator.wall_ms())
             for action in list_actions(offer):
                 self.require(action, offer.key)
             is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
@@ -153,7 +154,7 @@ class Receiver:
 
     def _require_unlocked(self, held: Version, offer: Offer, *, is_kept: bool) -> None:
         """Refuse an offer that would end a version, or its retention, while that protects it."""
-        now_ms = self.coordinator.writer.wall_ms()
+        now_ms = self.coordinator.wall_ms()
         if is_kept:
             old, new = retention_of(held), retention_of(held.change(b"", offer.notes))
             if not can_change(old, new, now_ms, bypass=False):
@@ -205,7 +206,7 @@ class Receiver:
         if (
             limit is not None
             and more
-            and await self.coordinator.totals.excess(self.bucket, more) > 0
+            and await excess(self.coordinator.totals, self.bucket, more) > 0
         ):
             raise BucketFull(self.bucket.name, limit)
 
@@ -215,7 +216,7 @@ class Receiver:
         has_own = any(note.name == RETENTION for note in offer.notes)
         if default is None or has_own or DELETE_MARKER in offer.meta:
             return ()
-        return (Document(RETENTION, 0, default.begin(self.coordinator.writer.wall_ms()).encode()),)
+        return (Document(RETENTION, 0, default.begin(self.coordinator.wall_ms()).encode()),)
 
     async def _end_uploads(self, offer: Offer, sparing: str = "") -> str:
         """Remove the sender's uploads for a record. Return the id of one that ends in `sparing`."""
@@ -242,7 +243,7 @@ class Receiver:
         unique = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
         upload_id = await self._end_uploads(offer, sparing=unique)
         if not upload_id:
-            upload_id = make_upload_id(coordinator.writer.wall_ms(), unique)
+            upload_id = make_upload_id(coordinator.wall_ms(), unique)
             begun = Upload(body=body_of(b""), is_plain=True)
             await coordinator.put(name, marker(offer.key, upload_id), begun, options=STRICT)
         parts = await find_parts(coordinator, name, offer.key, upload_id)
@@ -266,7 +267,7 @@ class Receiver:
         return join_chunks(pieces, offer.part_list, members)
 
     def _now(self) -> int:
-        writer = self.coordinator.writer
+        writer = self.coordinator.replicas.writer
         return writer.hybrid.tick(writer.wall_ms())
 
 
@@ -282,13 +283,13 @@ async def write_record(
     key = record.encode()
     quorum, write = (
         coordinator.quorum_for(bucket, STRICT, "write"),
-        coordinator.bodies.write_id(None),
+        coordinator.replicas.write_id(None),
     )
     received = await coordinator.contents.receive(upload, bucket, key, quorum, write)
     try:
         quorum = coordinator.quorum_for(bucket, STRICT, "write")
         order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, quorum)
-        await coordinator.writer.write(order)
+        await coordinator.replicas.write(order)
     except BaseException:
         coordinator.bodies.discard(received)
         raise

@@ -64,7 +64,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     for mirror in mirrors:
         # A mirror reads for its maker.
         call.request.access.require("GetObject", call.bucket, mirror.prefix)
-    now_ms = store.coordinator.writer.wall_ms()
+    now_ms = store.coordinator.wall_ms()
     await change_configuration(store, call, lambda known: replace_mirrors(known, mirrors, now_ms))
     return Answer(200, [])
 

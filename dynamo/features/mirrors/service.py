@@ -129,5 +129,5 @@ class Mirrors:
             name=name,
             prefix=prefix,
             clock=self.outbound.reactor,
-            wall_ms=self.coordinator.writer.wall_ms,
+            wall_ms=self.coordinator.wall_ms,
         )

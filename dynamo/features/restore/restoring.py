@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from dynamo.features.encryption.service import default_key
 from dynamo.features.restore.rules import FilePast
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.history import RESTORED, origin_of
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -31,8 +32,14 @@ async def pasts_of_files(
     past: FilePast | None = None
     after: tuple[str, str] | None = (start_after, "")
     while after is not None:
-        page = await coordinator.list_versions(
-            bucket, prefix=prefix, delimiter="", start_after=after, limit=PAGE, options=STRICT
+        page = await list_file_versions(
+            coordinator,
+            bucket,
+            prefix=prefix,
+            delimiter="",
+            start_after=after,
+            limit=PAGE,
+            options=STRICT,
         )
         for found in page.versions:
             if past is not None and past.newest.key != found.key:
@@ -52,7 +59,7 @@ async def check_content(coordinator: Coordinator, found: ReadResult, version: Ve
 
     Raises `StorageFault` if no node has one of them intact.
     """
-    clock = coordinator.writer.clock
+    clock = coordinator.clock
     until = clock.seconds() + CHECK_S
     await coordinator.contents.parts(found, version)
     pieces = coordinator.stream(found, replace(version, meta={}), 0, version.size)

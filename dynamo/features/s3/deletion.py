@@ -122,7 +122,7 @@ async def _delete_version(
             "A condition cannot name the version null, as writes replace it. Leave out the id.",
         )
     attempt = read_attempt(call.request)
-    client_left = require_recent_read(store.coordinator.buckets.clock, call.request.has_client_left)
+    client_left = require_recent_read(store.coordinator.clock, call.request.has_client_left)
     try:
         found = await _find_version(store, call.bucket, key, version_id)
     except QuorumNotMet as error:

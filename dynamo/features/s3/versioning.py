@@ -17,9 +17,9 @@ from dynamo.features.s3.settings.configuration import change_configuration
 from dynamo.features.s3.store import READS, S3Store, etag_of
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.requests import VersionPage
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -91,7 +91,8 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
     encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
     page = VersionPage(versions=(), prefixes=(), next=None)
     if limit:
-        page = await store.coordinator.list_versions(
+        page = await list_file_versions(
+            store.coordinator,
             call.bucket,
             prefix=prefix,
             delimiter=delimiter,

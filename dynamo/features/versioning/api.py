@@ -11,6 +11,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import written_ms
 from dynamo.http.errors import Answer, json_answer
@@ -90,7 +91,8 @@ class VersionsApi:
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
         found = await self.coordinator.find_bucket(name)
         limit = min(read_count("limit", given.get("limit", str(PAGE)), 10**9), PAGE)
-        page = await self.coordinator.list_versions(
+        page = await list_file_versions(
+            self.coordinator,
             name,
             prefix=path,
             delimiter="",
@@ -119,8 +121,8 @@ class VersionsApi:
         if state == "off":
             return json_answer(_DeletedPage(state, [], [], None))
         asked: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
-        page = await self.coordinator.list_versions(
-            name, start_after=(after, ""), limit=PAGE, **asked
+        page = await list_file_versions(
+            self.coordinator, name, start_after=(after, ""), limit=PAGE, **asked
         )
         gone = list(page.prefixes)
         if gone:

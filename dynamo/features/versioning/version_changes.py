@@ -164,7 +164,7 @@ async def replace_version(
         attempt=attempt,
         client_left=client_left,
     )
-    await coordinator.writer.write(order)
+    await coordinator.replicas.write(order)
 
 
 def _record_of(found: ReadResult) -> bytes:

@@ -17,6 +17,7 @@ from dynamo.http.request import Request
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.inspection import inspect_key
 from dynamo.kernel.hosts import host_of, hosts_of, index_of
 from dynamo.kernel.interfaces import MemberStatus, RingChangeControl, RingChangeStatus
 from dynamo.kernel.membership.membership import Membership
@@ -199,7 +200,7 @@ class OperatorApi:
         """Get the owners of a file, and the versions that each node holds."""
         name = decode_bucket(bucket)
         file = decode_key(key)
-        partition, preference, replies = await self.coordinator.inspect(name, file)
+        partition, preference, replies = await inspect_key(self.coordinator, name, file)
         is_latest = (await self.coordinator.find_bucket(name)).properties.conflicts == "latest"
         actors: set[str] = set()
         for reply in replies.values():

@@ -127,8 +127,8 @@ def test_two_small_hosts_go_on_without_a_large_one() -> None:
     kill(cluster, "n3")
     n1 = cluster.nodes["n1"]
     made = cluster.run(n1.coordinator.buckets.make("b", BucketProperties(), change=False))
-    n1.coordinator.preferences.preference_list(made.bucket.bucket_id, b"k", 3, False)
-    assert not n1.coordinator.preferences.is_isolated
+    n1.coordinator.replicas.preferences.preference_list(made.bucket.bucket_id, b"k", 3, False)
+    assert not n1.coordinator.replicas.preferences.is_isolated
     assert ask(cluster, changes(n1).remove("n3")).removed == tuple(names(n3=5))
     settle(cluster, "n1", "n2")
 

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from dynamo.errors import ConcurrentVersions, NoSuchFile, QuorumNotMet, Replaced
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.version_changes import change_notes, remove_version
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
@@ -140,7 +141,7 @@ def test_a_quick_first_try_whose_client_has_gone_is_compared_with_the_retry(monk
     cluster, write = bucket.cluster, WriteCoordinator.write
 
     async def write_late(writer, order):
-        if writer is cluster.nodes["n1"].coordinator.writer and not arrived.called:
+        if writer is cluster.nodes["n1"].coordinator.replicas.writer and not arrived.called:
             await arrived
         return await write(writer, order)
 
@@ -394,8 +395,14 @@ def test_a_new_version_can_follow_one_that_nobody_can_read() -> None:
         cluster.nodes[name].damage(record_key("k", lost))
     made = cluster.put("n2", "k", b"new").version_id
     listed = cluster.run(
-        cluster.nodes["n3"].coordinator.list_versions(
-            "b", prefix="", delimiter="", start_after=("", ""), limit=9, options=RequestOptions()
+        list_file_versions(
+            cluster.nodes["n3"].coordinator,
+            "b",
+            prefix="",
+            delimiter="",
+            start_after=("", ""),
+            limit=9,
+            options=RequestOptions(),
         )
     )
     shown = [(found.id, found.version.is_readable) for found in listed.versions]

@@ -24,6 +24,7 @@ from dynamo.errors import (
     StorageFull,
     TooLarge,
 )
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.kernel.coordinator.buckets.bucket_closing import OLD_MS
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
 from dynamo.kernel.coordinator.write_order import WriteOrder
@@ -466,8 +467,14 @@ def empty(cluster: TestCluster, at: str, seconds: float = 0.0) -> Callable[[], A
     calls = list[int]()
 
     async def require_empty() -> None:
-        page = await cluster.nodes[at].coordinator.list_versions(
-            "b", prefix="", delimiter="", start_after=("", ""), limit=1, options=STRICT
+        page = await list_file_versions(
+            cluster.nodes[at].coordinator,
+            "b",
+            prefix="",
+            delimiter="",
+            start_after=("", ""),
+            limit=1,
+            options=STRICT,
         )
         if page.versions:
             raise FileExists("b", page.versions[0].key)

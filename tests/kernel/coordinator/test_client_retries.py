@@ -252,7 +252,9 @@ def test_a_late_try_and_a_newer_write_leave_a_file(
     cluster.pass_time(0.1)
     cluster.link(other, owner).delay = 0.01
     newer = cluster.begin(cluster.put_later(other, "k", b"new", attempt=keys[1]))
-    cluster.until(lambda: len(cluster.nodes[owner].coordinator.writer.reserver.reservations), "dot")
+    cluster.until(
+        lambda: len(cluster.nodes[owner].coordinator.replicas.writer.reserver.reservations), "dot"
+    )
     if not is_stored:
         cluster.link(other, owner).delay = 3.0
     cluster.pass_time(20)
@@ -296,7 +298,7 @@ def test_a_try_that_arrives_last_does_not_delete_the_stored_one(
         cluster.put_later(slow, "k", b"one", attempt=Attempt(FIRST.write, first=True))
     )
     cluster.until(
-        lambda: len(cluster.nodes[owner].coordinator.writer.reserver.reservations) > 0,
+        lambda: len(cluster.nodes[owner].coordinator.replicas.writer.reserver.reservations) > 0,
         "a reserved dot",
     )
     cluster.link(slow, owner).delay = 3.0
@@ -316,7 +318,7 @@ def test_a_try_that_arrives_last_does_not_delete_the_stored_one(
 def test_dots_that_nobody_used_do_not_block_a_file_for_longer_than_a_minute() -> None:
     """Their writers failed before they sent a version, and a file has a limited number of them."""
     cluster = TestCluster(3)
-    writer = cluster.nodes["n1"].coordinator.writer
+    writer = cluster.nodes["n1"].coordinator.replicas.writer
     bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
 
     def fill(first: int) -> None:
@@ -392,7 +394,7 @@ def test_a_try_learns_of_another_that_its_node_has_missed(conflicts: str, is_fir
     cluster.put("n2", "k", b"one", attempt=FIRST)
     cluster.put("n2", "k", b"two")
     cluster.heal()
-    writer = cluster.nodes["n1"].coordinator.writer
+    writer = cluster.nodes["n1"].coordinator.replicas.writer
     writer.owners_with_missed_writes = lambda bucket_id, key: ()
     with pytest.raises(Replaced):
         cluster.put("n1", "k", b"one", attempt=Attempt(FIRST.write, first=is_first))

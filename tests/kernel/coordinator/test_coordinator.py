@@ -17,6 +17,7 @@ from dynamo.errors import (
     StorageFull,
 )
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.inspection import inspect_key
 from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions, resolve_options
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
@@ -43,7 +44,7 @@ def test_a_node_that_has_not_joined_refuses_every_operation() -> None:
         coordinator.stage(upload, ExitStack()),
         coordinator.delete("b", "k", options=ANY),
         coordinator.get("b", "k", options=ANY),
-        coordinator.inspect("b", "k"),
+        inspect_key(coordinator, "b", "k"),
     ]
     for operation in operations:
         with pytest.raises(NotReady, match="Waiting for the seeds"):
@@ -181,7 +182,9 @@ def test_inspect_shows_what_each_node_holds() -> None:
     cluster = TestCluster(4)
     a, b, c, d = cluster.ranking("k")
     cluster.put_without(c, a, "k", b"x")
-    partition, preference, replies = cluster.run(cluster.nodes[a].coordinator.inspect("b", "k"))
+    partition, preference, replies = cluster.run(
+        inspect_key(cluster.nodes[a].coordinator, "b", "k")
+    )
     assert cluster.ring.ranking(partition) == (a, b, c, d)
     assert preference.target(d) is not None
     assert list(replies) == [a, b, c, d]

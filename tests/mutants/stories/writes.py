@@ -153,7 +153,7 @@ def a_node_whose_clock_is_behind_has_missed_a_write(s, a, b):
 
 @shows("read-version-outlives-its-delete", conflicts="latest")
 def a_client_deletes_a_version_that_most_owners_lack(s, a, b, c, d):
-    s.world.node(c).hybrid.tick(s.world.node(c).coordinator.writer.wall_ms() + 2000)
+    s.world.node(c).hybrid.tick(s.world.node(c).coordinator.wall_ms() + 2000)
     s.lose(Merge, to=a)
     s.lose(Merge, to=b)
     s.put("k", "x", at=c, w=1)

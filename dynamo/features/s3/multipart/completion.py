@@ -57,6 +57,7 @@ from dynamo.features.s3.uploads import (
     refuse_unsupported,
 )
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
 from dynamo.http.request_body import BufferedBody
@@ -113,7 +114,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         notes=read_notes(store, call, bucket),
         key=default_key(bucket) if key is None else key,
     )
-    begun_ms = store.coordinator.buckets.wall_ms()
+    begun_ms = store.coordinator.wall_ms()
     attempt = read_attempt(call.request)
     unique = store.new_id() if attempt is None else attempt.write.hex()
     upload_id = make_upload_id(begun_ms, unique)
@@ -383,7 +384,8 @@ async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
 
 async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str] | None:
     """Return the version that the upload has made, and the version's id, or None."""
-    page = await store.coordinator.list_versions(
+    page = await list_file_versions(
+        store.coordinator,
         call.bucket,
         prefix=call.key,
         delimiter="",

@@ -8,6 +8,7 @@ from dynamo.errors import NoSuchFile, Replaced
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import READS, WRITES, S3Store
+from dynamo.features.versioning.reader import changed_by
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.record import Version
@@ -56,7 +57,9 @@ async def change_stored(
         coordinator, bucket = store.coordinator, found.bucket
         quorum = coordinator.quorum_for(bucket, READS, "read")
         version_id = (
-            await coordinator.versions.changed_by(bucket.bucket_id, quorum, call.key, attempt.write)
+            await changed_by(
+                coordinator.replicas, bucket.bucket_id, quorum, call.key, attempt.write
+            )
             or version_id
         )
     try:
