@@ -51,10 +51,10 @@ from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.row_codec import LAYOUT
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.row_codec import LAYOUT
 from dynamo.ops.metrics.gauges import why_not_ready
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes

@@ -150,7 +150,7 @@ MUTANTS = (
         ("I13", "I1"),
         (
             Edit(
-                "dynamo.kernel.wire.row_codec:RowSeal.unseal",
+                "dynamo.kernel.storage.row_codec:RowSeal.unseal",
                 "if data[1:SEAL_BYTES] != zlib.crc32(said, zlib.crc32(row, begun)).to_bytes(4):",
                 "if False:",
             ),

@@ -10,7 +10,7 @@ import pytest
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.storage.records import hints, row_keys
-from dynamo.kernel.wire.row_codec import (
+from dynamo.kernel.storage.row_codec import (
     CORRUPTED_ROWS,
     HINT,
     RECORD_ROWS,

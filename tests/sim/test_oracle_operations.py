@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.wire.row_codec import STATE
+from dynamo.kernel.storage.row_codec import STATE
 from dynamo.sim.oracle.operations import CALM_S, OperationChecks
 from dynamo.sim.world.history import BucketChange, Listing, Outcomes, ReadRow, Write
 from tests.sim.test_oracle_disk_registry import MADE, Drives, put

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import hints
-from dynamo.kernel.wire.row_codec import HINT, Hint
+from dynamo.kernel.storage.row_codec import HINT, Hint
 from dynamo.sim.oracle.pending_hints import PendingHintChecks, Shown
 from dynamo.sim.oracle.visibility import Visibility
 from tests.sim.test_oracle_disk_registry import MADE, Spoilt, put

@@ -14,7 +14,7 @@ from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.listings import ListingChecks
 from dynamo.sim.oracle.quiescent import TIMERS_MAX, QuiescentChecks

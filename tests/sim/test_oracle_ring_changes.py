@@ -12,8 +12,8 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.row_codec import CORRUPTED_ROWS, LAYOUT, META, STATE, CorruptedRow
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
-from dynamo.kernel.wire.row_codec import CORRUPTED_ROWS, LAYOUT, META, STATE, CorruptedRow
 from dynamo.sim.oracle.ring_changes import RingChecks
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.faults.faults import FAILURES, NOT_YET, STAGED, draw
 from dynamo.sim.world.plan import LASTING_S, PlannedFault
 from tests.support.sim_probe import Bench

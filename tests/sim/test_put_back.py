@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.world.world import World
 from tests.support.simulated import make_bucket, put, start_world
 

@@ -23,7 +23,7 @@ FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),
     "gossip_codec": ("dynamo.kernel.gossip.codec", "VERSION"),
     "peer_messages": ("dynamo.kernel.wire.batches", "FORMAT", "ENVELOPE"),
-    "row_codec": ("dynamo.kernel.wire.row_codec", "FORMAT"),
+    "row_codec": ("dynamo.kernel.storage.row_codec", "FORMAT"),
 }
 """Modules with their constants for first bytes. Those that end with `_FORMAT` are found too."""
 

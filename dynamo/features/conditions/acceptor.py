@@ -17,7 +17,6 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, NoSuchBucket, NotReady
-from dynamo.features.conditions import proposal_rows
 from dynamo.features.conditions.messages import (
     Accept,
     Accepted,
@@ -34,7 +33,7 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
 from dynamo.kernel.peers.key_locks import KeyLocks
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import accounting, proposal_rows
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.record_rows import load_owned

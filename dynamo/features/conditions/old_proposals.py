@@ -12,9 +12,9 @@ from itertools import islice
 import attrs
 
 from dynamo.errors import DynamoError
-from dynamo.features.conditions import proposal_rows
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.kernel.model.formats.proposals import Proposal
+from dynamo.kernel.storage.records import proposal_rows
 from dynamo.log import make_logger
 
 ROWS = 1000

@@ -23,8 +23,8 @@ from dynamo.kernel.peers.transfer import deliver_record, hand_over_record
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.row_codec import Hint
 from dynamo.log import make_logger
 
 RETRY_S = 5.0

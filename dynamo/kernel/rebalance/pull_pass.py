@@ -20,8 +20,8 @@ from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_jobs import Merging
 from dynamo.kernel.storage.records.record_rows import RECORDS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
 from dynamo.log import make_logger
 
 KEYS_AT_ONCE = 32

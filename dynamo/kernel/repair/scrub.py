@@ -31,7 +31,7 @@ from dynamo.kernel.storage.records import accounting, bodies, hints, record_rows
 from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
-from dynamo.kernel.wire.row_codec import ScrubPosition
+from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.log import make_logger
 
 ROWS_MAX = 128

@@ -15,8 +15,8 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.storage.records import hints, record_rows, row_keys
+from dynamo.kernel.storage.row_codec import LAYOUT, META, STATE
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
-from dynamo.kernel.wire.row_codec import LAYOUT, META, STATE
 from dynamo.sim.oracle.chunks import ChunkChecks
 from dynamo.sim.oracle.disk_mirror import Located, Mirror, covers, describe, knows
 from dynamo.sim.oracle.hints import HintChecks

@@ -15,7 +15,7 @@ import attrs
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.wire.row_codec import HINT
+from dynamo.kernel.storage.row_codec import HINT
 from dynamo.sim.oracle.disk_mirror import Mirror, covers
 from dynamo.sim.oracle.visibility import Losses
 from dynamo.sim.world.schedule import START_S

@@ -17,7 +17,7 @@ from dynamo.kernel.model.bucket import (
     first_page,
 )
 from dynamo.kernel.model.documents import Document
-from dynamo.kernel.wire.row_codec import BUCKET
+from dynamo.kernel.storage.row_codec import BUCKET
 
 STATES = st.builds(
     Bucket,

@@ -13,7 +13,7 @@ from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.documents import Document, make_documents, text_of
 from dynamo.kernel.model.formats.notes import LOCKS
 from dynamo.kernel.model.record import EMPTY, Record, Version, make_draft
-from dynamo.kernel.wire.row_codec import Codec
+from dynamo.kernel.storage.row_codec import Codec
 
 REPLICAS = ("a", "b", "c")
 RECORD = Codec(Record)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, REPLACED_MAX, RETRIED_MS, Record, Version, make_draft
-from dynamo.kernel.wire.row_codec import Codec
+from dynamo.kernel.storage.row_codec import Codec
 from tests.support.examples import examples
 
 REPLICAS = ("a", "b", "c")

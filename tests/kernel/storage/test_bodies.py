@@ -24,7 +24,7 @@ from dynamo.kernel.storage.records.bodies import (
 from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.row_repair import RowRepair
-from dynamo.kernel.wire.row_codec import RECORD_ROWS, RowCodec
+from dynamo.kernel.storage.row_codec import RECORD_ROWS, RowCodec
 from dynamo.runtime.worker_threads import run_here
 from tests.support.disk import BUCKET_ID, Disk, draft, now
 from tests.support.examples import examples

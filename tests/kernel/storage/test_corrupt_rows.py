@@ -16,8 +16,8 @@ from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.recount import Recount
 from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
-from dynamo.kernel.wire.row_codec import ScrubPosition
 from tests.support.disk import BUCKET_ID, Disk, draft, failing, now, record
 from tests.support.examples import examples
 

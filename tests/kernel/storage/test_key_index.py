@@ -22,8 +22,8 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.storage.state.node_state import BucketTable
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import MemoryEngine, Table
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record

@@ -22,7 +22,7 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import accounting, chunk_references
 from dynamo.kernel.storage.records.recount import Recount
 from dynamo.kernel.storage.records.row_repair import RowRepair
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, draft, failing, now, record
 from tests.support.examples import examples
 

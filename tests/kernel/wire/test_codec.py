@@ -25,11 +25,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version
-from dynamo.kernel.wire import batches, error_codec, node_info, peer_messages
-from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.request_signing import FRESH_S, Signer
-from dynamo.kernel.wire.row_codec import (
+from dynamo.kernel.storage.row_codec import (
     BUCKET,
     CORRUPTED_ROWS,
     FORMAT,
@@ -44,6 +40,10 @@ from dynamo.kernel.wire.row_codec import (
     RowCodec,
     RowSeal,
 )
+from dynamo.kernel.wire import batches, error_codec, node_info, peer_messages
+from dynamo.kernel.wire.batches import encode_batch
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.request_signing import FRESH_S, Signer
 from dynamo.node.messages import PEER_MESSAGES
 from tests.support.examples import examples
 from tests.support.messages import decode_ops, decode_replies

@@ -30,12 +30,12 @@ from dynamo.kernel.storage.disk.reserve import HeldRoom
 from dynamo.kernel.storage.disk.set_aside import UNCLAIMED, has_entries
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.row_codec import LAYOUT, REMEMBERED
 from dynamo.kernel.storage.salvage.inspection import Inspection, inspect
 from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
 from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REMEMBERED_KEY
 from dynamo.kernel.storage.state.store_format import check_format, format_in
-from dynamo.kernel.wire.row_codec import LAYOUT, REMEMBERED
 from dynamo.log import make_logger
 
 STORE, RUN = b"store", b"run"

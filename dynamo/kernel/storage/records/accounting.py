@@ -46,7 +46,7 @@ from dynamo.kernel.model.formats.versions import VERSION_MARK
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.wire.row_codec import META, REFS, SCRUB_POSITION, ScrubPosition
+from dynamo.kernel.storage.row_codec import META, REFS, SCRUB_POSITION, ScrubPosition
 
 
 class BucketSize(NamedTuple):

@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.wire.row_codec import BODY, RECORD_ROWS, SEAL_BYTES
+from dynamo.kernel.storage.row_codec import BODY, RECORD_ROWS, SEAL_BYTES
 
 BODIES = "bodies"
 

@@ -28,7 +28,7 @@ from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting, row_keys
 from dynamo.kernel.storage.records.accounting import ChunkLists, CommitEffects
-from dynamo.kernel.wire.row_codec import META
+from dynamo.kernel.storage.row_codec import META
 
 AT_ONCE = 2000
 """About how many chunks one job counts. Other writes wait for some milliseconds then. With smaller

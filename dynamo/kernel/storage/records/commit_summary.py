@@ -23,8 +23,8 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import accounting, hints
 from dynamo.kernel.storage.records.accounting import BucketSize, CommitEffects, RecordChange
 from dynamo.kernel.storage.records.key_index import IndexEntry, KeyIndex
+from dynamo.kernel.storage.row_codec import SIGHTING
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
-from dynamo.kernel.wire.row_codec import SIGHTING
 from dynamo.log import make_logger
 
 SEEN = b"seen:"

@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting, record_rows, row_keys
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD
-from dynamo.kernel.wire.row_codec import HINT, Hint
+from dynamo.kernel.storage.row_codec import HINT, Hint
 
 HINTS = "hints"
 TARGET_PREFIX = b"target:"

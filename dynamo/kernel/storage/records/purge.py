@@ -14,12 +14,18 @@ from collections.abc import Sequence
 
 from twisted.internet.defer import Deferred
 
-from dynamo.features.conditions import proposal_rows
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import accounting, hints, key_index, record_rows, row_keys
+from dynamo.kernel.storage.records import (
+    accounting,
+    hints,
+    key_index,
+    proposal_rows,
+    record_rows,
+    row_keys,
+)
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, delete_record, put_record
 from dynamo.kernel.storage.records.record_store import RecordStore

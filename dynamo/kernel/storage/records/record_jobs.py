@@ -6,12 +6,11 @@
 from __future__ import annotations
 
 from dynamo.errors import Corrupt
-from dynamo.features.conditions import proposal_rows
 from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version, make_draft
 from dynamo.kernel.model.size_limits import check_growth
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import accounting, hints, row_keys
+from dynamo.kernel.storage.records import accounting, hints, proposal_rows, row_keys
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import note_chunks, require_chunks
 from dynamo.kernel.storage.records.record_rows import (

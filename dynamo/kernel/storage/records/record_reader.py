@@ -30,7 +30,7 @@ from dynamo.kernel.storage.records import accounting, bodies, record_rows, row_k
 from dynamo.kernel.storage.records.accounting import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 
 CORRUPT_ROW = b"\x00"
 """Sent in place of a record whose body is corrupt. No row has this format."""

@@ -31,7 +31,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting, bodies, key_index, row_keys, tombstone_index
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import update_references
-from dynamo.kernel.wire.row_codec import (
+from dynamo.kernel.storage.row_codec import (
     BROKEN_FORMAT,
     CORRUPTED_ROWS,
     PACKED_FORMAT,

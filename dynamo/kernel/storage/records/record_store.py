@@ -55,7 +55,7 @@ from dynamo.kernel.storage.records.record_rows import (
     put_record,
 )
 from dynamo.kernel.storage.records.reference_jobs import ReferenceJobs
-from dynamo.kernel.wire.row_codec import Hint
+from dynamo.kernel.storage.row_codec import Hint
 from dynamo.log import make_logger
 
 CROWDED_MAX = 1000

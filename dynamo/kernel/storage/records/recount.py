@@ -11,12 +11,11 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice
 
-from dynamo.features.conditions import proposal_rows
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, chunk_references, row_keys
+from dynamo.kernel.storage.records import accounting, chunk_references, proposal_rows, row_keys
 from dynamo.kernel.storage.records.accounting import NO_FILES, BucketSize, CommitEffects
-from dynamo.kernel.wire.row_codec import RECORD_ROWS
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 
 ROWS = 1000
 """Rows that one step reads. This takes some milliseconds."""

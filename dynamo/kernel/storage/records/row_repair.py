@@ -20,7 +20,7 @@ from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.record_rows import TABLES, restore_row
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.row_codec import SCRUB_POSITION, ScrubPosition
+from dynamo.kernel.storage.row_codec import SCRUB_POSITION, ScrubPosition
 
 
 @attrs.define(eq=False)

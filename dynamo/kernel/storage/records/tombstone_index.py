@@ -16,7 +16,7 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting, row_keys
 from dynamo.kernel.storage.records.key_index import index_row
-from dynamo.kernel.wire.row_codec import FORMAT
+from dynamo.kernel.storage.row_codec import FORMAT
 
 GRAVES = "graves"
 COUNT = b"graves"

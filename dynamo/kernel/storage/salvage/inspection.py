@@ -18,8 +18,8 @@ from dynamo.kernel.storage.disk.lmdb_file import Gap, Head, LmdbFile
 from dynamo.kernel.storage.disk.lmdb_pages import TREE
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.key_index import CHANGED, CHANGES
+from dynamo.kernel.storage.row_codec import META
 from dynamo.kernel.storage.state import layout_store, node_state
-from dynamo.kernel.wire.row_codec import META
 
 SMALL_BYTES = 8 << 20
 """A file up to this size is read completely at each start."""

@@ -47,8 +47,7 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.key_index import CHANGES, PLACES, IndexEntry
 from dynamo.kernel.storage.records.record_rows import HELD
-from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
-from dynamo.kernel.wire.row_codec import (
+from dynamo.kernel.storage.row_codec import (
     BODY,
     CORRUPTED_ROWS,
     PACKED_FORMAT,
@@ -57,6 +56,7 @@ from dynamo.kernel.wire.row_codec import (
     STATE,
     CorruptedRow,
 )
+from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
 
 DERIVED = ("refs", tombstone_index.GRAVES, FEEDS)
 """The tables that are not copied. The readers of feeds look at all files of a new log."""

@@ -24,9 +24,9 @@ from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, REPORT
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.records import accounting, chunk_references, hints, tombstone_index
+from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
 from dynamo.kernel.storage.salvage.rebuild import Rebuild, RebuildOutcome
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
-from dynamo.kernel.wire.row_codec import LAYOUT, META, ROW_FORMAT
 from dynamo.text.phrases import spoken_count, spoken_size
 
 WORK_FOLDER = "rebuilding"

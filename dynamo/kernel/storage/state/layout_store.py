@@ -20,9 +20,9 @@ from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 from dynamo.kernel.storage.state.node_state import REFILL, NodeState
 from dynamo.kernel.storage.state.store_format import BARRIER
-from dynamo.kernel.wire.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 
 LAYOUT_ROW = b"layout"
 PROMISE_ROW = b"promise"

@@ -24,8 +24,8 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.row_keys import after_prefix
+from dynamo.kernel.storage.row_codec import ACTORS, BUCKET, REMEMBERED, ROW_FORMAT, STATE
 from dynamo.kernel.storage.state.store_format import USUAL, check_format, format_of, raise_format
-from dynamo.kernel.wire.row_codec import ACTORS, BUCKET, REMEMBERED, ROW_FORMAT, STATE
 from dynamo.log import make_logger
 
 ACTOR = b"actor"

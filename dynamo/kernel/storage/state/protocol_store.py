@@ -11,10 +11,10 @@ from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.row_codec import Codec
 from dynamo.kernel.storage.state.node_state import FILE, RELEASE
 from dynamo.kernel.storage.state.store_format import raise_format
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
-from dynamo.kernel.wire.row_codec import Codec
 from dynamo.log import make_logger
 
 OLDEST_ROW = b"oldest protocol"

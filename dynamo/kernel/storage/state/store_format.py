@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records.row_keys import after_prefix
-from dynamo.kernel.wire.row_codec import META, ROW_FORMAT
+from dynamo.kernel.storage.row_codec import META, ROW_FORMAT
 
 FORMATS = {
     1: "rows with checksums",

@@ -17,7 +17,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import update_references
-from dynamo.kernel.wire.row_codec import PROPOSAL
+from dynamo.kernel.storage.row_codec import PROPOSAL
 
 PROPOSALS = "proposals"
 
