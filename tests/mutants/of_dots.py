@@ -36,7 +36,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_store:RecordStore.resume",
-                'if self.engine.view().get("meta", accounting.RESERVING) is not None:',
+                'if self.engine.view().get("meta", actor_epochs.RESERVING) is not None:',
                 "if False:",
             ),
         ),

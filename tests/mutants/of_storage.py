@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.patch import Edit, Mutant
 
 COPIES = "dynamo.kernel.storage.records.record_store:RecordStore"
-LEDGER = "dynamo.kernel.storage.records.accounting"
+LEDGER = "dynamo.kernel.storage.records.actor_epochs"
 
 MUTANTS = (
     Mutant(
@@ -84,7 +84,7 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.kernel.storage.records.accounting:note_departure",
+                "dynamo.kernel.storage.records.actor_epochs:note_departure",
                 "if highest_counter(txn, actor, record.context):",
                 "if False:",
             ),
@@ -108,7 +108,7 @@ MUTANTS = (
         ("I1", "I13"),
         (
             Edit(
-                "dynamo.kernel.storage.records.accounting:change_references",
+                "dynamo.kernel.storage.records.chunk_references:change_references",
                 "if left > 0:",
                 "if left > 1:",
             ),
@@ -121,7 +121,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.unused_chunks:delete_unused",
-                "if not accounting.references(txn, digest)]",
+                "if not chunk_references.references(txn, digest)]",
                 "]",
             ),
         ),

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.kernel.storage.disk.engine import Engine, View
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 
 
 def turned(ranking: tuple[str, ...], viewer: str) -> tuple[str, ...]:

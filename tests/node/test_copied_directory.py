@@ -21,7 +21,7 @@ from dynamo.errors import PeerUnreachable
 from dynamo.kernel.membership.duplicate_node import TIED_S, has_to_yield, must_yield
 from dynamo.kernel.storage.directory.identity import notice_copy
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.wire.node_info import NodeInfo
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import Drive
@@ -36,7 +36,7 @@ def signs_as(folder: Path) -> str:
     engine = LmdbEngine(folder / "store", map_bytes=1 << 24)
     try:
         notice_copy(engine, folder, Random(folder.name))
-        return accounting.current_actor(engine.view(), "n3")
+        return actor_epochs.current_actor(engine.view(), "n3")
     finally:
         engine.close()
 

@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.clients.http_client import Response
@@ -246,7 +246,7 @@ def test_a_chunk_of_a_corrupt_record_may_stay_until_the_next_start() -> None:
     assert run.broken() == []
     assert run.live.excused == {"chunks after damage": 1}
     there.starts = 2
-    there.meta[accounting.DOUBTFUL] = b""  # The record was still corrupt at that start.
+    there.meta[actor_epochs.DOUBTFUL] = b""  # The record was still corrupt at that start.
     checks._freed("n1")
     assert run.broken() == []
     there.meta.clear()

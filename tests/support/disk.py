@@ -14,7 +14,7 @@ from dynamo.kernel.storage.disk.chunks import Chunks, digest_of
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.preloader import Preloader
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -125,7 +125,7 @@ class Disk:
         return now(Deferred.fromCoroutine(sweep_chunks(self.records)))
 
     def references(self, *digests: bytes) -> list[int]:
-        return [accounting.references(self.engine.view(), digest) for digest in digests]
+        return [chunk_references.references(self.engine.view(), digest) for digest in digests]
 
     def rows(self, table: str) -> int:
         return sum(1 for _ in self.engine.view().scan(table, b""))

@@ -33,9 +33,10 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
 from dynamo.kernel.peers.key_locks import KeyLocks
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import accounting, proposal_rows
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import proposal_rows
 from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
@@ -69,7 +70,7 @@ class Acceptor:
 
     def __attrs_post_init__(self) -> None:
         try:
-            stored = accounting.read_fact(self.records.engine.view(), BALLOTS)
+            stored = read_fact(self.records.engine.view(), BALLOTS)
         except Corrupt:
             stored, self.has_forgotten = None, True
         self._bound = int.from_bytes(stored or b"")
@@ -127,7 +128,7 @@ class Acceptor:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             # Jobs run in order, and so the highest bound is the last one written.
-            accounting.write_fact(txn, BALLOTS, bound.to_bytes(8))
+            write_fact(txn, BALLOTS, bound.to_bytes(8))
 
         self._wanted = bound = max(self._wanted, ballot + AHEAD)
         await self.records.submit(job, frees_space=True)
@@ -170,7 +171,7 @@ class Acceptor:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             proposal_rows.delete_corrupt(txn)
-            accounting.write_fact(txn, BALLOTS, bound.to_bytes(8))
+            write_fact(txn, BALLOTS, bound.to_bytes(8))
 
         bound = max(self._wanted, self._bound)
         await self.records.submit(job, frees_space=True)

@@ -9,7 +9,8 @@ from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_counts import VersionCount
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import record_rows
-from dynamo.kernel.storage.records.accounting import NO_FILES, CommitEffects
+from dynamo.kernel.storage.records.bucket_sizes import NO_FILES
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import BucketTable
 

@@ -17,7 +17,7 @@ from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.features.versioning.version_counts import FileReader
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
 
 _OF_BUCKET, _OF_ORIGIN = b"repeated:", b"origin:"
 _NUMBERS = struct.Struct(">qq")
@@ -63,13 +63,13 @@ def _live(record: Record) -> Version | None:
 def _read(view: View, row: bytes) -> tuple[int, int]:
     """Return the restored versions and the repeated bytes in a row. A corrupt one has none."""
     with suppress(Corrupt):
-        if (held := accounting.read_fact(view, row)) is not None:
+        if (held := read_fact(view, row)) is not None:
             return _NUMBERS.unpack(held)
     return 0, 0
 
 
 def _write(txn: Transaction, row: bytes, count: int, repeated: int) -> None:
     if count > 0:
-        accounting.write_fact(txn, row, _NUMBERS.pack(count, repeated))
+        write_fact(txn, row, _NUMBERS.pack(count, repeated))
     else:
         txn.delete("meta", row)

@@ -19,7 +19,8 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, row_keys
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import row_keys
 
 PASSED_MAX = 200
 """Records after which a step of the pass ends, at the end of a file."""
@@ -78,7 +79,7 @@ class FileReader:
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
     """Return the count of a bucket, None if it has none."""
     try:
-        held = accounting.read_fact(view, _ROW + bucket_id)
+        held = read_fact(view, _ROW + bucket_id)
     except Corrupt:
         return None
     return None if held is None else _decode(held)
@@ -160,4 +161,4 @@ def _store(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
     if count.passed is None and count.passed_records <= 0:
         txn.delete("meta", _ROW + bucket_id)
     else:
-        accounting.write_fact(txn, _ROW + bucket_id, msgspec.msgpack.encode(count))
+        write_fact(txn, _ROW + bucket_id, msgspec.msgpack.encode(count))

@@ -35,7 +35,7 @@ from dynamo.kernel.peers.transfer import fetch_chunk, other_members, send_missin
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import ReadTally, majority
 from dynamo.kernel.storage.disk.chunks import Chunks
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import peer_messages
@@ -109,7 +109,7 @@ class CorruptionRepair:
         if isinstance(error, Corrupt):
             log.error("A chunk is corrupt and is fetched from another node: {why}", why=error)
             self.corrupt("chunk")
-        elif not accounting.references(self.recovery.records.engine.view(), digest):
+        elif not chunk_references.references(self.recovery.records.engine.view(), digest):
             return  # No record of this node needs it.
         if digest not in self._bad_chunks and len(self._bad_chunks) < WAITING_MAX:
             self._bad_chunks[digest] = None
@@ -286,7 +286,7 @@ class CorruptionRepair:
 
     async def _mend_chunk(self, digest: bytes) -> bool:
         """Try to fetch a chunk. Return True if there is nothing left to do for it."""
-        if not accounting.references(self.recovery.records.engine.view(), digest):
+        if not chunk_references.references(self.recovery.records.engine.view(), digest):
             return True
         try:
             await self.chunks.read(digest)

@@ -19,11 +19,10 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCKS_MS
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.storage.records import accounting
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.recount import Recount
+from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.log import make_logger
 
@@ -226,7 +225,7 @@ class ChunkSweep:
         """Count the references in some records, if that is needed. Return True if more are left."""
         records = self.records
         if self._recount is None:
-            is_needed = self._unused or accounting.needs_recount(records.engine.view())
+            is_needed = self._unused or needs_recount(records.engine.view())
             if self._is_counted or not is_needed:
                 return False
             self._recount = Recount(records.engine.snapshot())

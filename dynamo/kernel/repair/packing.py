@@ -18,7 +18,7 @@ import attrs
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -77,9 +77,7 @@ class Packing:
         self._at = stop or None
         if self._at is None:
             pages = engine.pages(RECORDS).to_bytes(8)
-            await committer.submit(
-                frees_space(lambda txn: accounting.write_fact(txn, PACKED, pages))
-            )
+            await committer.submit(frees_space(lambda txn: write_fact(txn, PACKED, pages)))
         return self._at is not None
 
     def _look(self, at: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
@@ -101,7 +99,7 @@ class Packing:
 def _pages_before(view: View) -> int:
     """Return how many pages the table had after it was last packed, or 0."""
     try:
-        return int.from_bytes(accounting.read_fact(view, PACKED) or b"")
+        return int.from_bytes(read_fact(view, PACKED) or b"")
     except Corrupt:
         return 0
 

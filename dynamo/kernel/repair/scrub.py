@@ -27,10 +27,16 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import StorageFault
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.storage.disk.preloader import pages_read
-from dynamo.kernel.storage.records import accounting, bodies, hints, record_rows, row_keys
+from dynamo.kernel.storage.records import (
+    bodies,
+    chunk_references,
+    hints,
+    record_rows,
+    row_keys,
+)
 from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.log import make_logger
 
@@ -124,7 +130,7 @@ class Scrubber:
 
     def load(self) -> None:
         """Go on where the last process stopped."""
-        self._place = accounting.scrub_position(self.recovery.records.engine.view())
+        self._place = scrub_position(self.recovery.records.engine.view())
 
     def chunk_written(self, digest: bytes) -> None:
         """Keep a chunk, because somebody has written it again and a record will refer to it."""
@@ -352,7 +358,7 @@ def _verify(records: RecordStore, table: str, bucket_id: bytes, after: bytes) ->
         keys.append(key)
         if kept.is_corrupt:
             corrupt.append(key)
-        elif not all(accounting.references(view, d) for d in kept.record.chunk_digests()):
+        elif not all(chunk_references.references(view, d) for d in kept.record.chunk_digests()):
             uncounted.append(key)
         size += len(key) + len(data)
         if len(keys) >= ROWS_MAX or size >= ROWS_BYTES:

@@ -17,7 +17,7 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.log import make_logger
 from dynamo.ops.room.rules import DiskPace, RoomHistory, RoomSample
@@ -52,7 +52,7 @@ class RoomStore:
     def load(self) -> None:
         """Load the history from the data directory."""
         try:
-            data = accounting.read_fact(self.disk.engine.view(), ROOM)
+            data = read_fact(self.disk.engine.view(), ROOM)
             if data is not None:
                 rows = _SAMPLE.iter_unpack(data[_STEADY_SINCE.size :])
                 samples = tuple(map(RoomSample._make, rows))
@@ -79,6 +79,4 @@ class RoomStore:
         self.history = history = self.history.add(sample)
         rows = (_SAMPLE.pack(*each) for each in history.samples)
         data = _STEADY_SINCE.pack(history.steady_since) + b"".join(rows)
-        return self.committer.submit(
-            frees_space(lambda txn: accounting.write_fact(txn, ROOM, data))
-        )
+        return self.committer.submit(frees_space(lambda txn: write_fact(txn, ROOM, data)))

@@ -15,7 +15,7 @@ from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import write_fact
 from tests.features.restore.test_restore import Box
 from tests.support.cluster import API_PORT
 from tests.support.s3 import MIB, WITH_KEYS, request_of
@@ -267,7 +267,7 @@ def test_versions_that_an_earlier_release_has_stored_are_counted(stale, monkeypa
         (bucket_id,) = version_counts.list_counted(txn)
         txn.delete("meta", b"versions:" + bucket_id)
         if stale:
-            accounting.write_fact(txn, b"versions:" + bucket_id, msgspec.msgpack.encode(stale))
+            write_fact(txn, b"versions:" + bucket_id, msgspec.msgpack.encode(stale))
 
     box.s3.cluster.wait(records.submit(forget, frees_space=True))
     box.write(k1=None, k7=None)

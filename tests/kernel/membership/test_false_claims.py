@@ -7,7 +7,8 @@ import pytest
 from dynamo.errors import BadRequest
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import write_fact
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.wire.peer_messages import BucketMerge, Merge
 from tests.support.cluster import TestCluster
 
@@ -71,7 +72,7 @@ def test_a_false_counter_that_is_already_on_disk_is_ignored() -> None:
     floor = HUGE.to_bytes(8) + bytes(8) + b"n1"
     cluster.wait(
         node.records.submit(
-            lambda txn, _: accounting.write_fact(txn, accounting.FLOOR, floor), frees_space=True
+            lambda txn, _: write_fact(txn, actor_epochs.FLOOR, floor), frees_space=True
         )
     )
     cluster.put("n1", "k")

@@ -10,7 +10,7 @@ import pytest
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs
 from tests.support.cluster import SECRET, GossipCluster
 from tests.support.cluster_node import Drive
 
@@ -235,7 +235,7 @@ def test_the_last_node_goes_on_without_seeds_that_left() -> None:
     cluster.pass_time(5)
     assert "No seed" in n2.view.why_not_joined()
     cluster.until(lambda: n2.view.joined, "n2 serves", 10)
-    assert accounting.current_actor(n2.engine.view(), "n2") != "n2"
+    assert actor_epochs.current_actor(n2.engine.view(), "n2") != "n2"
     cluster.start("n3", "n2")
     cluster.until(lambda: n2.ring() == {"n2", "n3"}, "n3 has joined")
 
@@ -263,7 +263,7 @@ def test_a_node_that_lost_its_disk_twice_signs_by_an_unused_name() -> None:
     n3.kill()
     n3 = cluster.start("n3", "n1", drive=Drive())
     cluster.until(lambda: n3.view.joined, "n3 is back with an empty disk")
-    first = accounting.current_actor(n3.engine.view(), n3.node_state.actor)
+    first = actor_epochs.current_actor(n3.engine.view(), n3.node_state.actor)
     assert n3.node_state.actor == "n3~2"
     n1.kill()
     n3.kill()
@@ -271,7 +271,7 @@ def test_a_node_that_lost_its_disk_twice_signs_by_an_unused_name() -> None:
     n3 = cluster.start("n3", "n2", drive=Drive())
     cluster.until(lambda: n3.node_state.actor != "", "n3 has an actor again")
     assert n3.node_state.actor == "n3~2"
-    assert accounting.current_actor(n3.engine.view(), n3.node_state.actor) not in (first, "n3~2")
+    assert actor_epochs.current_actor(n3.engine.view(), n3.node_state.actor) not in (first, "n3~2")
 
 
 def test_all_members_know_each_others_actors_once_they_serve() -> None:

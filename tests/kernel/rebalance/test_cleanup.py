@@ -16,7 +16,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.peers import tree_responder
 from dynamo.kernel.rebalance import cleanup as clearing_module
 from dynamo.kernel.rebalance.cleanup import RETRY_S
-from dynamo.kernel.storage.records import accounting, purge
+from dynamo.kernel.storage.records import actor_epochs, purge
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, fill, transfer
@@ -334,9 +334,9 @@ def test_dropping_a_record_with_own_dots_starts_a_new_actor_epoch() -> None:
     a, _, _, d = cluster.ranking("k")
     write(cluster, d, "k", b"1")
     node = cluster.nodes[d]
-    assert accounting.current_actor(node.engine.view(), d) == d
+    assert actor_epochs.current_actor(node.engine.view(), d) == d
     assert clear(cluster, d) == 1
-    assert accounting.current_actor(node.engine.view(), d) == f"{d}~1~2"
+    assert actor_epochs.current_actor(node.engine.view(), d) == f"{d}~1~2"
     write(cluster, d, "k", b"2", context={})
     assert clear(cluster, d) == 2
     bodies = sorted(v.body for v in cluster.nodes[a].owned("k").siblings())
@@ -351,7 +351,7 @@ def test_dropping_a_record_without_own_dots_keeps_the_actor_epoch() -> None:
     made = write(cluster, a, "k")
     cluster.wait(cluster.nodes[d].records.merge(bucket_id, b"k", made))
     assert clear(cluster, d) == 1
-    assert accounting.current_actor(cluster.nodes[d].engine.view(), d) == d
+    assert actor_epochs.current_actor(cluster.nodes[d].engine.view(), d) == d
 
 
 def test_tombstones_reach_the_new_owners_before_they_are_removed() -> None:

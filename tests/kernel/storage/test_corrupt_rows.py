@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.storage.records import accounting, row_keys
+from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, row_keys
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.purge import forget_bucket
-from dynamo.kernel.storage.records.recount import Recount
-from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.records.recount import Recount, needs_recount
+from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
 from tests.support.disk import BUCKET_ID, Disk, draft, failing, now, record
@@ -49,7 +49,7 @@ def mend(disk: Disk, key: bytes, known: Record) -> None:
 
 
 def signs_as(disk: Disk) -> str:
-    return accounting.current_actor(disk.engine.view(), "me")
+    return actor_epochs.current_actor(disk.engine.view(), "me")
 
 
 @given(st.integers(0, 10_000), st.integers(0, 7), st.sampled_from(["records", "held"]))
@@ -240,7 +240,7 @@ def test_chunk_references_are_recounted_at_the_next_start_after_a_corruption() -
     assert set(again.chunks.stored) == {two}
     assert again.references(one, two) == [0, 1]
     assert again.records.totals() == (1, 6)
-    assert not accounting.needs_recount(again.engine.view())
+    assert not needs_recount(again.engine.view())
 
 
 def test_a_record_that_was_corrupt_in_a_rebuild_of_the_store_counts_after_its_repair() -> None:
@@ -251,8 +251,8 @@ def test_a_record_that_was_corrupt_in_a_rebuild_of_the_store_counts_after_its_re
     set_aside(disk, b"k")
 
     def count_without_it(txn, effects) -> None:
-        txn.delete("meta", accounting.DOUBTFUL)
-        effects.sizes[BUCKET_ID] = accounting.BucketSize(-1, 0, -5)
+        txn.delete("meta", actor_epochs.DOUBTFUL)
+        effects.sizes[BUCKET_ID] = bucket_sizes.BucketSize(-1, 0, -5)
 
     now(disk.records.submit(count_without_it, frees_space=True))
     mend(disk, b"k", was)
@@ -291,7 +291,7 @@ def test_a_recount_is_right_although_records_change_meanwhile(
     used = [digest for number in range(6) for digest in disk.read(b"%d" % number).chunk_digests()]
     assert disk.references(*chunks) == [used.count(chunk) for chunk in chunks]
     assert disk.records.totals() == (6, 6)
-    assert not accounting.needs_recount(disk.engine.view())
+    assert not needs_recount(disk.engine.view())
 
 
 def test_a_chunk_with_a_corrupt_reference_count_is_kept() -> None:
@@ -417,11 +417,11 @@ def test_a_bucket_that_becomes_corrupt_at_run_time_is_rewritten_from_memory() ->
 def test_the_position_of_the_scrub_survives_a_restart() -> None:
     """If the stored position is corrupt, the scrub starts again from the beginning."""
     disk = Disk()
-    assert accounting.scrub_position(disk.engine.view()) == ScrubPosition()
+    assert scrub_position(disk.engine.view()) == ScrubPosition()
     now(RowRepair(disk.records).write_down(ScrubPosition(2, BUCKET_ID, b"k")))
-    assert accounting.scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
+    assert scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
     damage(disk, "meta", b"scrubbing")
-    assert accounting.scrub_position(disk.engine.view()) == ScrubPosition()
+    assert scrub_position(disk.engine.view()) == ScrubPosition()
 
 
 STEPS = st.lists(

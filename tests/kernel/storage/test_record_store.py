@@ -22,12 +22,12 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.group_commit import GATHER_EACH_S, GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.records import accounting
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records import bucket_sizes
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.key_index import KeyIndex, index_row
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_rows import RECORDS, put_record
-from dynamo.kernel.storage.records.recount import Recount
+from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_chunks import MemoryChunks
@@ -282,8 +282,8 @@ def test_sizes_are_counted_anew_if_an_earlier_release_has_changed_records() -> N
         disk.put(key, draft("1", b"123"))
     counted = disk.records.bucket_sizes()
     assert counted == {BUCKET_ID: (2, 3, 15)}
-    assert not accounting.needs_recount(disk.engine.view())
-    disk.engine.commit([lambda txn: txn.delete("meta", accounting.SIZE + BUCKET_ID)])
+    assert not needs_recount(disk.engine.view())
+    disk.engine.commit([lambda txn: txn.delete("meta", bucket_sizes.SIZE + BUCKET_ID)])
     assert disk.records.bucket_sizes() == {}
     again = Disk(disk)
     again.sweep()

@@ -19,7 +19,8 @@ from dynamo.errors import MissingChunks, NoSuchBucket
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting, chunk_references
+from dynamo.kernel.storage.facts import read_fact
+from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.recount import Recount
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
@@ -70,7 +71,7 @@ def records_of(disk: Disk) -> list[Record]:
 def check(disk: Disk) -> None:
     """Check that the chunks on the disk, and their references, are exactly those of the records."""
     named = Counter(digest for one in records_of(disk) for digest in one.chunk_digests())
-    counted = {digest: accounting.references(disk.engine.view(), digest) for digest in named}
+    counted = {digest: chunk_references.references(disk.engine.view(), digest) for digest in named}
     assert counted == named
     assert disk.rows("refs") == len(named)
     assert set(disk.chunks.stored) == set(named)
@@ -206,7 +207,7 @@ def test_a_file_with_many_chunks_goes_on_if_its_sender_gives_up() -> None:
     second = disk.records.merge(BUCKET_ID, b"k", whole)
     disk.finish()
     assert now(second) == disk.read(b"k") == whole
-    last = accounting.read_fact(disk.engine.view(), chunk_references.LAST)
+    last = read_fact(disk.engine.view(), chunk_references.LAST)
     assert last == (1).to_bytes(8)
     check(disk)
 

@@ -17,8 +17,9 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.recount import needs_recount
 from dynamo.kernel.storage.salvage import replacement
 from dynamo.kernel.storage.salvage.inspection import inspect
 from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
@@ -86,8 +87,8 @@ def check_seed(seed: int, data: Path, history: History) -> None:
                 assert key in uncertain or is_open_ended, (kind, key)
                 assert found == EMPTY or found in states, (kind, key)
             for digest in found.chunk_digests() if found else ():
-                assert accounting.references(records.engine.view(), digest) == 1
-        assert not accounting.needs_recount(records.engine.view())
+                assert chunk_references.references(records.engine.view(), digest) == 1
+        assert not needs_recount(records.engine.view())
         assert records.engine.commit([delete_all]) == [None]
     assert inspect(str(data), is_suspect=True).damage == ""
 
@@ -129,7 +130,7 @@ def test_a_rebuild_of_a_sound_store_gives_the_same_store_in_a_new_epoch(
     assert not is_loss
     assert contents() == before
     with opened(data) as records:
-        assert accounting.current_actor(records.engine.view(), "n1") == f"n1~1~{EPOCH}"
+        assert actor_epochs.current_actor(records.engine.view(), "n1") == f"n1~1~{EPOCH}"
 
 
 @pytest.mark.parametrize("is_alone", [True, False])

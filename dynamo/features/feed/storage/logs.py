@@ -31,7 +31,7 @@ from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.storage.records.accounting import RecordChange
+from dynamo.kernel.storage.records.commit_effects import RecordChange
 from dynamo.kernel.storage.row_codec import FEED_ROW
 from dynamo.kernel.storage.state.store_format import raise_format
 

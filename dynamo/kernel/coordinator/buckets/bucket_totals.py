@@ -1,8 +1,8 @@
 """The number of files in each bucket, and their size.
 
-Each node counts the copies that it owns (`dynamo.kernel.storage.records.accounting`). The sum over
-all nodes, divided by the number of copies of a file, is the number of files. No file is read for
-that.
+Each node counts the copies that it owns (`dynamo.kernel.storage.records.bucket_sizes`). The sum
+over all nodes, divided by the number of copies of a file, is the number of files. No file is read
+for that.
 
 If a member does not answer, its part is estimated from those of the others, because the ring
 spreads the keys evenly. The result is then not exact.

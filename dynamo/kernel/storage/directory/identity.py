@@ -15,7 +15,8 @@ from dynamo.kernel.model.actors import node_of, random_epoch
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import FILE, NodeState
 from dynamo.log import make_logger
@@ -75,15 +76,15 @@ def notice_copy(engine: Engine, where: str | os.PathLike[str], rng: Random) -> b
         found = os.stat(os.path.join(where, "store", "data.mdb"))
     except OSError:
         return False  # The store is in memory.
-    file, known = b"%d" % found.st_ino, accounting.read_fact(engine.view(), FILE)
+    file, known = b"%d" % found.st_ino, read_fact(engine.view(), FILE)
     if known == file:
         return False
     moved, actor_epoch = known is not None, random_epoch(rng)
 
     def job(txn: Transaction) -> None:
-        accounting.write_fact(txn, FILE, file)
+        write_fact(txn, FILE, file)
         if moved:
-            accounting.start_actor_epoch(txn, actor_epoch)
+            actor_epochs.start_actor_epoch(txn, actor_epoch)
 
     engine.commit([frees_space(job)])
     if moved:

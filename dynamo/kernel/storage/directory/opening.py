@@ -29,7 +29,7 @@ from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.reserve import HeldRoom
 from dynamo.kernel.storage.disk.set_aside import UNCLAIMED, has_entries
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, REMEMBERED
 from dynamo.kernel.storage.salvage.inspection import Inspection, inspect
 from dynamo.kernel.storage.salvage.replacement import Circumstances, replace_store
@@ -138,13 +138,13 @@ class _Opening:
 
         @frees_space
         def job(txn: Transaction) -> None:
-            accounting.write_fact(txn, STORE, store.encode())
-            accounting.write_fact(txn, RUN, run.encode())
+            write_fact(txn, STORE, store.encode())
+            write_fact(txn, RUN, run.encode())
 
         def present() -> tuple[ChunkLabel, bytes]:
             members = None
             with suppress(DynamoError):  # The store may be closed already.
-                members = accounting.read_fact(engine.view(), REMEMBERED_KEY)
+                members = read_fact(engine.view(), REMEMBERED_KEY)
             is_sure = is_marked and not chunks.is_doubted
             return ChunkLabel(
                 name, store, run if is_sure else "", engine.last_commit

@@ -13,6 +13,9 @@ in table `meta` stands for the record:
 So the number of a chunk always says how many records and pending lists count it. No chunk is
 deleted while a record names it. If the process dies between two jobs, the next start finds the
 pending lists and lowers the numbers.
+
+Nobody knows which chunks a corrupt record named, so they stay counted until the next start counts
+all references again (`dynamo.kernel.storage.records.recount`).
 """
 
 from __future__ import annotations
@@ -22,13 +25,14 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 from operator import attrgetter
 
-from dynamo.errors import MissingChunks
+from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, row_keys
-from dynamo.kernel.storage.records.accounting import ChunkLists, CommitEffects
-from dynamo.kernel.storage.row_codec import META
+from dynamo.kernel.storage.facts import write_fact
+from dynamo.kernel.storage.records import actor_epochs, row_keys
+from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects
+from dynamo.kernel.storage.row_codec import META, REFS
 
 AT_ONCE = 2000
 """About how many chunks one job counts. Other writes wait for some milliseconds then. With smaller
@@ -44,10 +48,42 @@ DIGESTS = b"digests:"
 LAST = b"pending"
 """The row of `meta` with the number of the last pending list. No number is used twice."""
 
+PINNED = 1 << 40
+"""The reference count of a chunk whose stored count is corrupt. It is so high that no change of
+records deletes the chunk."""
+
 _CHUNKS = attrgetter("chunks")
 _DIGEST_BYTES = 32
 _NUMBER = struct.Struct(">Q")
 _PROGRESS = struct.Struct(">II")
+
+
+def change_references(txn: Transaction, digest: bytes, change: int) -> bool:
+    """Change the count of a chunk. Return False if nothing refers to the chunk now."""
+    left = references(txn, digest) + change
+    if left > 0:
+        txn.put("refs", digest, REFS.seal(digest, _NUMBER.pack(left)))
+        return True
+    txn.delete("refs", digest)
+    return False
+
+
+def restore_references(txn: Transaction, record: Record) -> None:
+    """Count one reference for each chunk of a record whose count was lost."""
+    for digest in sorted(record.chunk_digests()):
+        if not references(txn, digest):
+            change_references(txn, digest, 1)
+
+
+def references(view: View, digest: bytes) -> int:
+    """Return how many records on this node name a chunk."""
+    held = view.get("refs", digest)
+    if held is None:
+        return 0
+    try:
+        return int(_NUMBER.unpack(REFS.unseal(digest, held))[0])
+    except Corrupt:
+        return PINNED
 
 
 def update_references(txn: Transaction, effects: CommitEffects, old: Record, new: Record) -> None:
@@ -89,8 +125,8 @@ def _count(
 ) -> None:
     """Add a reference to each chunk in `more`, and remove one from each in `less`."""
     for digest in sorted(more):
-        accounting.change_references(txn, digest, 1)
-    effects.unused += [d for d in sorted(less) if not accounting.change_references(txn, d, -1)]
+        change_references(txn, digest, 1)
+    effects.unused += [d for d in sorted(less) if not change_references(txn, d, -1)]
 
 
 def note_chunks(effects: CommitEffects, came: Iterable[Version], kept: Record) -> None:
@@ -142,9 +178,9 @@ def add_list(txn: Transaction, lists: ChunkLists, *, is_counted: bool) -> int:
     """
     last = _read(txn, LAST)
     number = 1 if last is None else _NUMBER.unpack(last)[0] + 1
-    accounting.write_fact(txn, LAST, _NUMBER.pack(number))
+    write_fact(txn, LAST, _NUMBER.pack(number))
     digests = b"".join([b"".join(chunks) for chunks in lists])
-    accounting.write_fact(txn, DIGESTS + _NUMBER.pack(number), digests)
+    write_fact(txn, DIGESTS + _NUMBER.pack(number), digests)
     groups = _groups_of(lists)
     _write_progress(txn, number, groups, groups if is_counted else 0)
     return number
@@ -194,7 +230,7 @@ def raise_group(txn: Transaction, number: int, at: int, group: Sequence[bytes]) 
     """Count the chunks of the group `at` of a pending list, inside a job."""
     groups, _ = _progress(txn, number)
     for digest in group:
-        accounting.change_references(txn, digest, 1)
+        change_references(txn, digest, 1)
     _write_progress(txn, number, groups, at + 1)
 
 
@@ -221,7 +257,7 @@ def delete_list(txn: Transaction, number: int) -> bool:
 def give_up_list(txn: Transaction, number: int) -> None:
     """Delete a corrupt pending list, inside a job. The next start counts all references again."""
     delete_list(txn, number)
-    accounting.write_fact(txn, accounting.DOUBTFUL, PENDING + _NUMBER.pack(number))
+    write_fact(txn, actor_epochs.DOUBTFUL, PENDING + _NUMBER.pack(number))
 
 
 def _progress(view: View, number: int) -> tuple[int, int]:
@@ -232,10 +268,10 @@ def _progress(view: View, number: int) -> tuple[int, int]:
 
 def _write_progress(txn: Transaction, number: int, groups: int, counted: int) -> None:
     row = PENDING + _NUMBER.pack(number)
-    accounting.write_fact(txn, row, _PROGRESS.pack(groups, counted))
+    write_fact(txn, row, _PROGRESS.pack(groups, counted))
 
 
 def _read(view: View, row: bytes) -> bytes | None:
-    # `accounting.read_fact` would keep the long rows in memory.
+    # `read_fact` would keep the long rows in memory.
     data = view.get("meta", row)
     return None if data is None else bytes(META.unseal(row, data))

@@ -20,8 +20,9 @@ from dynamo.errors import Corrupt
 from dynamo.features.feed.storage import logs
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting, hints
-from dynamo.kernel.storage.records.accounting import BucketSize, CommitEffects, RecordChange
+from dynamo.kernel.storage.records import bucket_sizes, hints
+from dynamo.kernel.storage.records.bucket_sizes import BucketSize
+from dynamo.kernel.storage.records.commit_effects import CommitEffects, RecordChange
 from dynamo.kernel.storage.records.key_index import IndexEntry, KeyIndex
 from dynamo.kernel.storage.row_codec import SIGHTING
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
@@ -111,7 +112,7 @@ class CommitSummary:
         if txn is self._attempt:
             self._attempt = None
             self._seen.write(txn)
-            accounting.add_up(txn, self._sizes)
+            bucket_sizes.add_up(txn, self._sizes)
             if self._hinted:
                 hints.store_counts(txn, self._hinted)
             if self._changed:

@@ -17,8 +17,9 @@ from collections.abc import Iterable, Mapping
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, record_rows, row_keys
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import actor_epochs, record_rows, row_keys
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD
 from dynamo.kernel.storage.row_codec import HINT, Hint
 
@@ -112,13 +113,13 @@ def store_counts(txn: Transaction, changes: Mapping[str, int]) -> None:
     for target, change in changes.items():
         there = _stored_count(txn, target_id(target))
         there = _count(txn, target_id(target)) if there is None else there + change
-        accounting.write_fact(txn, COUNT_PREFIX + target_id(target), _U64.pack(max(there, 0)))
+        write_fact(txn, COUNT_PREFIX + target_id(target), _U64.pack(max(there, 0)))
 
 
 def _stored_count(view: View, target: bytes) -> int | None:
     """Return the stored number of hints for the target with this id, or None if it is not known."""
     try:
-        held = accounting.read_fact(view, COUNT_PREFIX + target)
+        held = read_fact(view, COUNT_PREFIX + target)
     except Corrupt:
         return None
     return None if held is None else int(_U64.unpack(held)[0])
@@ -152,7 +153,7 @@ def delete_hints(
         # The repair of a corrupt row may have left an empty record, which has to go too.
         if copy is not record_rows.NOTHING:
             record_rows.note_damage(txn, effects, HELD, *place, copy)
-            accounting.note_departure(txn, actor, copy.record)
+            actor_epochs.note_departure(txn, actor, copy.record)
             record_rows.delete_record(txn, effects, HELD, *place, copy)
 
 

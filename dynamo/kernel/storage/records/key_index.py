@@ -33,7 +33,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import FORMAT, Codec
 from dynamo.log import make_logger
 

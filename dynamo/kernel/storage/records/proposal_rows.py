@@ -14,9 +14,9 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_references import update_references
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import PROPOSAL
 
 PROPOSALS = "proposals"
@@ -78,4 +78,4 @@ def delete_corrupt(txn: Transaction) -> None:
     """Delete all corrupt rows, inside a job. Their chunks stay until references are counted."""
     for row in [row for row, proposal in walk(txn) if proposal is None]:
         txn.delete(PROPOSALS, row)
-        accounting.note_lost_record(txn)
+        actor_epochs.note_lost_record(txn)

@@ -19,14 +19,14 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import (
-    accounting,
+    actor_epochs,
     hints,
     key_index,
     proposal_rows,
     record_rows,
     row_keys,
 )
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, delete_record, put_record
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.control_messages import PurgeCandidate
@@ -78,7 +78,7 @@ def purge_tombstones(
             if needs_settling(key, old):
                 put_record(txn, effects, RECORDS, bucket_id, key, old, old.settled())
                 continue
-            accounting.note_purged(txn, actor, old)
+            actor_epochs.note_purged(txn, actor, old)
             if old.is_tombstone():
                 delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             else:
@@ -130,7 +130,7 @@ def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> D
     """Delete those of the records that have not changed. The Deferred fires with their number.
 
     If they contain dots of this node, it starts a new actor epoch
-    (`dynamo.kernel.storage.records.accounting`).
+    (`dynamo.kernel.storage.records.actor_epochs`).
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
@@ -142,7 +142,7 @@ def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> D
                 continue
             if fingerprint(key_index.index_row(bucket_id, key), old) != mark:
                 continue
-            accounting.note_departure(txn, actor, old)
+            actor_epochs.note_departure(txn, actor, old)
             delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             dropped += 1
         return dropped
@@ -175,7 +175,7 @@ def forget_bucket(
         for key, data in found:
             kept = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
             if kept.is_unmarked:
-                accounting.note_lost_record(txn)
+                actor_epochs.note_lost_record(txn)
             if not kept.is_corrupt and kept.record.is_tombstone():
                 late = others if kept.record.newest_stamp() > since else ()
                 _hold_tombstone(txn, effects, bucket_id, key, kept.record, targets, late)

@@ -10,9 +10,9 @@ from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version,
 from dynamo.kernel.model.size_limits import check_growth
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import accounting, hints, proposal_rows, row_keys
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records import actor_epochs, hints, proposal_rows, row_keys
 from dynamo.kernel.storage.records.chunk_references import note_chunks, require_chunks
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import (
     HELD,
     RECORDS,
@@ -63,7 +63,7 @@ def write_version(
 
     Raises `TooManyVersions` if the record is at its size limit and the write makes it larger.
     """
-    signature = accounting.next_signature(txn, actor, known.context, context or {})
+    signature = actor_epochs.next_signature(txn, actor, known.context, context or {})
     new = known.put(
         draft,
         actor=signature.actor,
@@ -75,8 +75,8 @@ def write_version(
     )
     check_growth(known, new)
     counter = new.context.get(signature.actor, 0)
-    if counter > signature.given or signature.given == accounting.GIVEN_UNKNOWN:
-        accounting.note_given(txn, counter)
+    if counter > signature.given or signature.given == actor_epochs.GIVEN_UNKNOWN:
+        actor_epochs.note_given(txn, counter)
     return new
 
 

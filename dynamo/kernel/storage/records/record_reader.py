@@ -26,8 +26,8 @@ from dynamo.features.versioning.restored_bytes import repeated_bytes
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.preloader import NOTED_S, Preloader
-from dynamo.kernel.storage.records import accounting, bodies, record_rows, row_keys
-from dynamo.kernel.storage.records.accounting import BucketSize
+from dynamo.kernel.storage.records import bodies, bucket_sizes, record_rows, row_keys
+from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
@@ -297,11 +297,11 @@ class RecordReader:
 
     def totals(self) -> tuple[int, int]:
         """Return the number of owned keys with a live version, and the bytes of their versions."""
-        return accounting.totals(self.engine.view())
+        return bucket_sizes.totals(self.engine.view())
 
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
         """Return what this node owns of each bucket, by bucket id."""
-        return accounting.bucket_sizes(self.engine.view())
+        return bucket_sizes.read_sizes(self.engine.view())
 
     def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:
         """Return `BucketSizesReply.sizes`, in which the bytes of a restored version count once."""

@@ -10,8 +10,8 @@ If a row fails its checksum or does not decode, a `CorruptedRow` replaces it. Fr
   towards the quorum of a read.
 - Records that arrive from other nodes are merged into the row and acknowledged.
 - The node no longer knows which of its own dots the lost record contained. It starts a new actor
-  epoch in the same commit (`dynamo.kernel.storage.records.accounting`), and coordinates no write of
-  the key.
+  epoch in the same commit (`dynamo.kernel.storage.records.actor_epochs`), and coordinates no write
+  of the key.
 - The chunks of the lost record stay counted, because nobody knows which they were. The next start
   counts all references again.
 
@@ -28,9 +28,16 @@ from dynamo.features.versioning import restored_bytes, version_counts
 from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, bodies, key_index, row_keys, tombstone_index
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records import (
+    actor_epochs,
+    bodies,
+    bucket_sizes,
+    key_index,
+    row_keys,
+    tombstone_index,
+)
 from dynamo.kernel.storage.records.chunk_references import update_references
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import (
     BROKEN_FORMAT,
     CORRUPTED_ROWS,
@@ -222,7 +229,7 @@ def note_damage(
 ) -> None:
     """Start a new actor epoch and ask for a repair, if a row is corrupt and nobody knew it yet."""
     if kept.is_unmarked:
-        accounting.note_lost_record(txn)
+        actor_epochs.note_lost_record(txn)
         effects.broken.append((table, bucket_id, key))
 
 
@@ -259,9 +266,9 @@ def _index(
     effects.changed.append((bucket_id, key, old, new))
     tombstone_index.note(txn, bucket_id, key, old, new)
     if old is None:
-        accounting.request_recount(txn)
+        actor_epochs.request_recount(txn)
     else:
-        accounting.count_change(effects, bucket_id, key, old, new)
+        bucket_sizes.count_change(effects.sizes, bucket_id, key, old, new)
     _count_version(txn, bucket_id, key, old or EMPTY, new)
 
 

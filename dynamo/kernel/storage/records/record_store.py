@@ -24,20 +24,21 @@ from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.records import (
-    accounting,
+    actor_epochs,
     bodies,
+    chunk_references,
     hints,
     record_jobs,
     row_keys,
     unused_chunks,
 )
-from dynamo.kernel.storage.records.accounting import CommitEffects
 from dynamo.kernel.storage.records.chunk_references import (
     has_many_chunks,
     note_chunks,
     require_chunks,
 )
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.commit_summary import CommitSummary, WatermarkStore
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -338,7 +339,7 @@ class RecordStore(RecordReader):
 
         def look() -> list[bytes]:
             view = self.engine.view()
-            return [digest for digest in digests if not accounting.references(view, digest)]
+            return [digest for digest in digests if not chunk_references.references(view, digest)]
 
         # In a small store, most folders with chunks are empty.
         return self.preloader.call(look) if digests else succeed([])
@@ -352,8 +353,8 @@ class RecordStore(RecordReader):
     def resume(self) -> None:
         """Start a new actor epoch if the last process stopped while dots were reserved for other
         nodes' writes. Call this when the node starts."""
-        if self.engine.view().get("meta", accounting.RESERVING) is not None:
-            self.engine.commit([frees_space(accounting.resume_actor_epoch)])
+        if self.engine.view().get("meta", actor_epochs.RESERVING) is not None:
+            self.engine.commit([frees_space(actor_epochs.resume_actor_epoch)])
 
     def submit_versions(
         self,

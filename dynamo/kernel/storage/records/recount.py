@@ -13,12 +13,29 @@ from itertools import islice
 
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, chunk_references, proposal_rows, row_keys
-from dynamo.kernel.storage.records.accounting import NO_FILES, BucketSize, CommitEffects
+from dynamo.kernel.storage.records import (
+    actor_epochs,
+    bucket_sizes,
+    chunk_references,
+    proposal_rows,
+    row_keys,
+)
+from dynamo.kernel.storage.records.bucket_sizes import NO_FILES, BucketSize
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 
 ROWS = 1000
 """Rows that one step reads. This takes some milliseconds."""
+
+
+def needs_recount(view: View) -> bool:
+    """Return True if references and sizes have to be counted again."""
+    return view.get("meta", actor_epochs.DOUBTFUL) is not None or bucket_sizes.disagreement(
+        view
+    ) != (
+        0,
+        0,
+    )
 
 
 class Recount:
@@ -26,12 +43,12 @@ class Recount:
 
     def __init__(self, snapshot: View) -> None:
         self._snapshot = snapshot
-        self._mark = snapshot.get("meta", accounting.DOUBTFUL)
+        self._mark = snapshot.get("meta", actor_epochs.DOUBTFUL)
         self._rows = ((t, *row) for t in RECORD_ROWS for row in snapshot.scan(t, b""))
         self._surplus: Counter[bytes] = Counter()
         """For each chunk, by how much its stored count is too high."""
         self._ranges = row_keys.Ranges()
-        self._found = CommitEffects()
+        self._found: dict[bytes, BucketSize] = {}
         """The sizes of the records that were read so far."""
 
     def step(self) -> bool:
@@ -49,7 +66,7 @@ class Recount:
             self._surplus.subtract(record.chunk_digests())
             if table == "records":
                 base, rest = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
-                accounting.count_change(self._found, base, rest, EMPTY, record)
+                bucket_sizes.count_change(self._found, base, rest, EMPTY, record)
         if seen:
             return True
         for number in chunk_references.list_numbers(self._snapshot):
@@ -59,30 +76,30 @@ class Recount:
             proposal = proposal_rows.read_row(self._snapshot, row)
             self._surplus.subtract(() if proposal is None else proposal.record.chunk_digests())
         for digest, _ in self._snapshot.scan("refs", b""):
-            self._surplus[digest] += accounting.references(self._snapshot, digest)
+            self._surplus[digest] += chunk_references.references(self._snapshot, digest)
         return False
 
     def correct(self, txn: Transaction, effects: CommitEffects) -> None:
         """Correct the stored numbers, inside a job."""
         for digest, surplus in sorted(self._surplus.items()):
-            if surplus and not accounting.change_references(txn, digest, -surplus):
+            if surplus and not chunk_references.change_references(txn, digest, -surplus):
                 effects.unused.append(digest)
-        stored = accounting.bucket_sizes(self._snapshot)
-        accounting.make_totals_agree(txn, self._snapshot)
+        stored = bucket_sizes.read_sizes(self._snapshot)
+        bucket_sizes.make_totals_agree(txn, self._snapshot)
         found = self._by_bucket()
         for bucket_id in {*stored, *found}:
             was, now = stored.get(bucket_id, NO_FILES), found.get(bucket_id, NO_FILES)
             effects.sizes[bucket_id] = now.minus(was)
         # If another corrupt record was found meanwhile, the next start counts again.
-        if txn.get("meta", accounting.DOUBTFUL) == self._mark:
-            txn.delete("meta", accounting.DOUBTFUL)
+        if txn.get("meta", actor_epochs.DOUBTFUL) == self._mark:
+            txn.delete("meta", actor_epochs.DOUBTFUL)
 
     def _by_bucket(self) -> dict[bytes, BucketSize]:
         """Return the sizes by bucket id. `_found` has those of ranges with long keys apart."""
         found: dict[bytes, BucketSize] = {}
-        for base, size in self._found.sizes.items():
+        for base, size in self._found.items():
             bucket_id, head = self._ranges.origin(base)
-            if accounting.is_companion(head):
+            if bucket_sizes.is_companion(head):
                 size = BucketSize(0, size.files + size.companions, size.size)
             found[bucket_id] = size.plus(found.get(bucket_id, NO_FILES))
         return found

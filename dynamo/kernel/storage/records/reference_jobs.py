@@ -29,7 +29,7 @@ from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.records import chunk_references, record_rows
-from dynamo.kernel.storage.records.accounting import ChunkLists, CommitEffects, PendingList
+from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects, PendingList
 from dynamo.log import make_logger
 
 T = TypeVar("T")

@@ -13,14 +13,28 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
+from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import accounting, bodies, hints, record_rows
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows
 from dynamo.kernel.storage.records.chunk_references import require_chunks
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import TABLES, restore_row
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import SCRUB_POSITION, ScrubPosition
+
+SCRUBBING = b"scrubbing"
+"""The row of `meta` with the position of the scrub."""
+
+
+def scrub_position(view: View) -> ScrubPosition:
+    """Return the last stored position of the scrub."""
+    try:
+        held = read_fact(view, SCRUBBING)
+        return ScrubPosition() if held is None else SCRUB_POSITION.decode(held)
+    except Corrupt:
+        return ScrubPosition()
 
 
 @attrs.define(eq=False)
@@ -86,7 +100,7 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
-                accounting.restore_references(
+                chunk_references.restore_references(
                     txn, record_rows.look(txn, table, bucket_id, key).record
                 )
 
@@ -124,6 +138,6 @@ class RowRepair:
         """Store the position of the scrub."""
         data = SCRUB_POSITION.encode(place)
         return self.records.submit(
-            lambda txn, effects: accounting.write_fact(txn, accounting.SCRUBBING, data),
+            lambda txn, effects: write_fact(txn, SCRUBBING, data),
             frees_space=True,
         )

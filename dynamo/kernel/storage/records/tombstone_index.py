@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import accounting, row_keys
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.row_codec import FORMAT
 
@@ -36,13 +37,13 @@ def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new
         txn.put(GRAVES, where, FORMAT + bucket_id + key)
     else:
         txn.delete(GRAVES, where)
-    accounting.write_fact(txn, COUNT, _U64.pack(max(0, count(txn) + (1 if now else -1))))
+    write_fact(txn, COUNT, _U64.pack(max(0, count(txn) + (1 if now else -1))))
 
 
 def count(view: View) -> int:
     """Return how many tombstones and records with long contexts this node owns."""
     try:
-        held = accounting.read_fact(view, COUNT)
+        held = read_fact(view, COUNT)
     except Corrupt:
         return 0
     return 0 if held is None else int(_U64.unpack(held)[0])

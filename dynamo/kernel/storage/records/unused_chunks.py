@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 
 DELETED_AT_ONCE = 8
@@ -35,7 +35,7 @@ def delete_unused(
 
     Return those that have to stay for now, because an upload or a download needs them.
     """
-    unused = [digest for digest in digests if not accounting.references(txn, digest)]
+    unused = [digest for digest in digests if not chunk_references.references(txn, digest)]
     used = {digest: None for digest in unused if uses.is_used(digest)}
     for digest in unused:
         if digest not in used:
@@ -54,7 +54,7 @@ async def set_aside_unused(
 
     def move(some: Sequence[bytes]) -> int:
         view = engine.view()
-        unused = [d for d in some if not (accounting.references(view, d) or uses.is_used(d))]
+        unused = [d for d in some if not (chunk_references.references(view, d) or uses.is_used(d))]
         for digest in unused:
             chunks.set_aside(digest)
         return len(unused)

@@ -16,7 +16,7 @@ import attrs
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.lmdb_file import Gap, Head, LmdbFile
 from dynamo.kernel.storage.disk.lmdb_pages import TREE
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.key_index import CHANGED, CHANGES
 from dynamo.kernel.storage.row_codec import META
 from dynamo.kernel.storage.state import layout_store, node_state
@@ -37,9 +37,9 @@ VITAL = (
     node_state.COPIES,
     node_state.IDENTITY,
     node_state.INCARNATION,
-    accounting.ACTOR_EPOCH,
-    accounting.FLOOR,
-    accounting.GIVEN,
+    actor_epochs.ACTOR_EPOCH,
+    actor_epochs.FLOOR,
+    actor_epochs.GIVEN,
     layout_store.LAYOUT_ROW,
     layout_store.PROMISE_ROW,
     layout_store.FORGOT_ROW,

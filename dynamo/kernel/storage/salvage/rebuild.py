@@ -36,15 +36,16 @@ from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, TABLES, Engine, Tra
 from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.records import (
-    accounting,
     bodies,
+    bucket_sizes,
+    chunk_references,
     hints,
     key_index,
     record_rows,
     row_keys,
     tombstone_index,
 )
-from dynamo.kernel.storage.records.accounting import CommitEffects
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.key_index import CHANGES, PLACES, IndexEntry
 from dynamo.kernel.storage.records.record_rows import HELD
 from dynamo.kernel.storage.row_codec import (
@@ -291,7 +292,7 @@ class Rebuild:
         if table == HELD and not self._accept_held(txn, bucket_id, key):
             return
         for digest in sorted(kept.record.chunk_digests()):
-            accounting.change_references(txn, digest, 1)
+            chunk_references.change_references(txn, digest, 1)
         if table == "records" and not kept.is_corrupt:
             effects = CommitEffects()
             key_index.update_index(effects, bucket_id, key, EMPTY, kept.record)
@@ -299,8 +300,8 @@ class Rebuild:
                 if _entry(txn, where) != entry:
                     key_index.put_row(txn, where, entry)
             tombstone_index.note(txn, bucket_id, key, EMPTY, kept.record)
-            accounting.count_change(effects, bucket_id, key, EMPTY, kept.record)
-            accounting.add_up(txn, effects.sizes)
+            bucket_sizes.count_change(effects.sizes, bucket_id, key, EMPTY, kept.record)
+            bucket_sizes.add_up(txn, effects.sizes)
             self.losses.records += 1
 
     def _accept(

@@ -23,7 +23,15 @@ from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.set_aside import DAMAGED, LOST_FILES, REPORT
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.records import accounting, chunk_references, hints, tombstone_index
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import (
+    actor_epochs,
+    bucket_sizes,
+    chunk_references,
+    hints,
+    tombstone_index,
+)
+from dynamo.kernel.storage.records.row_repair import SCRUBBING
 from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
 from dynamo.kernel.storage.salvage.rebuild import Rebuild, RebuildOutcome
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
@@ -32,10 +40,10 @@ from dynamo.text.phrases import spoken_count, spoken_size
 WORK_FOLDER = "rebuilding"
 
 DERIVED = (
-    accounting.TOTALS,
-    accounting.SIZE,
-    accounting.DOUBTFUL,
-    accounting.SCRUBBING,
+    bucket_sizes.TOTALS,
+    bucket_sizes.SIZE,
+    actor_epochs.DOUBTFUL,
+    SCRUBBING,
     tombstone_index.COUNT,
     hints.COUNT_PREFIX,
     chunk_references.PENDING,
@@ -125,18 +133,18 @@ def _write_state(rebuild: Rebuild, given: Circumstances, txn: Transaction) -> No
     # If the format is lost, the rows may be of any that this release knows.
     store_format.raise_format(txn, max(number or max(store_format.FORMATS), store_format.USUAL))
     for row, said in given.facts.items():
-        accounting.write_fact(txn, row, said)
+        write_fact(txn, row, said)
     is_whole = not rebuild.gaps["meta"]
     for row, data in found.items():
         if (is_whole and not row.startswith(DERIVED)) or row.startswith(hints.TARGET_PREFIX):
             txn.put("meta", row, data)
         elif row in HARMLESS and (row in rebuild.meta or row not in given.facts):
             with suppress(Corrupt):
-                accounting.write_fact(txn, row, bytes(META.unseal(row, data)))
-    accounting.start_actor_epoch(txn, given.actor_epoch)
-    layout = accounting.read_fact(txn, layout_store.LAYOUT_ROW)
+                write_fact(txn, row, bytes(META.unseal(row, data)))
+    actor_epochs.start_actor_epoch(txn, given.actor_epoch)
+    layout = read_fact(txn, layout_store.LAYOUT_ROW)
     if layout is not None and not given.is_alone:
-        accounting.write_fact(txn, node_state.REFILL, ROW_FORMAT)
+        write_fact(txn, node_state.REFILL, ROW_FORMAT)
         layout_store.note_forgot(txn, LAYOUT.decode(layout).version + 1)
 
 

@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
 from dynamo.kernel.model.reservations import OPEN_MAX, Reservations
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import ReserveReply
 from dynamo.log import make_logger
@@ -57,7 +57,7 @@ class DotReserver:
         if self._marked:
             return succeed(None)
         marked = self.records.submit(
-            lambda txn, _: accounting.note_open_dots(txn), frees_space=True
+            lambda txn, _: actor_epochs.note_open_dots(txn), frees_space=True
         )
         return marked.addCallback(self._mark)
 
@@ -83,7 +83,7 @@ class DotReserver:
         if bucket_id in self.records.deleted_buckets:
             raise NoSuchBucket(self.records.deleted_buckets[bucket_id])
         held, is_lost = self.records.read_replaced(*place, whole=False)
-        min_counter, stamp = accounting.min_dot(self.records.engine.view(), self.actor())
+        min_counter, stamp = actor_epochs.min_dot(self.records.engine.view(), self.actor())
         known = held.merge(more or EMPTY, latest=latest)
         seen = context
         if seen is None:
@@ -125,7 +125,7 @@ class DotReserver:
             write,
             held,
             context,
-            actor_epoch=accounting.actor_epoch_of(self.records.engine.view(), actor),
+            actor_epoch=actor_epochs.actor_epoch_of(self.records.engine.view(), actor),
             min_counter=min_counter,
         )
         self._gives(dot[1])
@@ -134,8 +134,8 @@ class DotReserver:
     def _require_given(self, actor: str, min_counter: int, context: Context) -> None:
         """Raise `Disowned` if a context names a dot that this node never gave out."""
         view = self.records.engine.view()
-        last = max(min_counter, accounting.highest_counter(view, actor, context))
-        if last > max(accounting.given_counter(view), self._last):
+        last = max(min_counter, actor_epochs.highest_counter(view, actor, context))
+        if last > max(actor_epochs.given_counter(view), self._last):
             raise Disowned(
                 f"A request or record names version {last} of {actor}, which never existed."
             )
@@ -150,15 +150,15 @@ class DotReserver:
         if not self._marked or self.reservations:
             return succeed(None)
         return self.records.submit(
-            lambda txn, _: accounting.note_no_open_dots(txn), frees_space=True
+            lambda txn, _: actor_epochs.note_no_open_dots(txn), frees_space=True
         )
 
     def _gives(self, counter: int) -> None:
         """Remember that a dot with this counter was given out."""
         self._last = max(self._last, counter)
-        if counter > accounting.given_counter(self.records.engine.view()):
+        if counter > actor_epochs.given_counter(self.records.engine.view()):
             noted = self.records.submit(
-                lambda txn, _: accounting.note_given(txn, counter), frees_space=True
+                lambda txn, _: actor_epochs.note_given(txn, counter), frees_space=True
             )
             noted.addErrback(
                 lambda f: log.error(
@@ -177,7 +177,7 @@ class DotReserver:
         self._waiting.append(done)
         if len(self._waiting) == 1:
             begun = self.records.submit(
-                lambda txn, _: accounting.next_actor_epoch(txn), frees_space=True
+                lambda txn, _: actor_epochs.next_actor_epoch(txn), frees_space=True
             )
             begun.addCallbacks(self._renewed, self._not_renewed).addCallback(self._tell)
         return done
@@ -188,7 +188,7 @@ class DotReserver:
             done.callback(None)
 
     def _renewed(self, _: object) -> None:
-        actor_epoch = accounting.actor_epoch_of(self.records.engine.view(), self.actor())
+        actor_epoch = actor_epochs.actor_epoch_of(self.records.engine.view(), self.actor())
         self.reservations.forget(but=actor_epoch)
 
     def _not_renewed(self, failure: Any) -> None:

@@ -19,7 +19,7 @@ from dynamo.kernel.ring.layout.paxos import AcceptorState
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 from dynamo.kernel.storage.state.node_state import REFILL, NodeState
 from dynamo.kernel.storage.state.store_format import BARRIER
@@ -82,11 +82,11 @@ class LayoutStore:
                 txn.put("meta", BARRIER, ROW_FORMAT)
             elif before.has_further_members:
                 txn.delete("meta", BARRIER)
-            accounting.write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
+            write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
             if refill:
-                accounting.write_fact(txn, REFILL, ROW_FORMAT)
+                write_fact(txn, REFILL, ROW_FORMAT)
             if out:
-                accounting.write_fact(txn, OUT_ROW, ROW_FORMAT)
+                write_fact(txn, OUT_ROW, ROW_FORMAT)
             if forgot:
                 note_forgot(txn, layout.version + 1)
             return True
@@ -139,7 +139,7 @@ class LayoutStore:
             was = _vote(txn).about(version)
             new = change(was) if version == _layout(txn).version + 1 else None
             if new is not None:
-                accounting.write_fact(txn, PROMISE_ROW, PROMISE.encode(new))
+                write_fact(txn, PROMISE_ROW, PROMISE.encode(new))
             return new or was, new is not None, version <= _forgot(txn)
 
         return self.committer.submit(job)
@@ -147,18 +147,18 @@ class LayoutStore:
 
 def note_forgot(txn: Transaction, version: int) -> None:
     """Store that this node may have forgotten votes up to a layout version, inside a job."""
-    accounting.write_fact(txn, FORGOT_ROW, max(version, _forgot(txn)).to_bytes(8))
+    write_fact(txn, FORGOT_ROW, max(version, _forgot(txn)).to_bytes(8))
 
 
 def _forgot(view: View) -> int:
-    return int.from_bytes(accounting.read_fact(view, FORGOT_ROW) or b"")
+    return int.from_bytes(read_fact(view, FORGOT_ROW) or b"")
 
 
 def _vote(view: View) -> AcceptorState:
-    said = accounting.read_fact(view, PROMISE_ROW)
+    said = read_fact(view, PROMISE_ROW)
     return PROMISE.decode(said) if said is not None else AcceptorState()
 
 
 def _layout(view: View) -> Layout:
-    said = accounting.read_fact(view, LAYOUT_ROW)
+    said = read_fact(view, LAYOUT_ROW)
     return LAYOUT.decode(said) if said is not None else NONE

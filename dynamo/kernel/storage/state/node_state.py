@@ -22,7 +22,8 @@ from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.row_keys import after_prefix
 from dynamo.kernel.storage.row_codec import ACTORS, BUCKET, REMEMBERED, ROW_FORMAT, STATE
 from dynamo.kernel.storage.state.store_format import USUAL, check_format, format_of, raise_format
@@ -125,19 +126,19 @@ class NodeState:
             ) from error
 
     def _read(self, view: View) -> None:
-        self.actor = (accounting.read_fact(view, ACTOR) or b"").decode()
-        self.cluster = (accounting.read_fact(view, CLUSTER) or b"").decode()
-        held = accounting.read_fact(view, ACTORS_KEY)
+        self.actor = (read_fact(view, ACTOR) or b"").decode()
+        self.cluster = (read_fact(view, CLUSTER) or b"").decode()
+        held = read_fact(view, ACTORS_KEY)
         if held is not None:
             self.actors = ACTORS.decode(held)
-        self.number = int.from_bytes(accounting.read_fact(view, IDENTITY) or b"")
-        self.incarnation = int.from_bytes(accounting.read_fact(view, INCARNATION) or b"")
+        self.number = int.from_bytes(read_fact(view, IDENTITY) or b"")
+        self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
         self.is_older = self.actor != "" and view.get("meta", RELEASE) is None
         self.refilling = view.get("meta", REFILL) is not None
         # If this is corrupt, the node must not start.
-        accounting.read_fact(view, accounting.ACTOR_EPOCH)
+        read_fact(view, actor_epochs.ACTOR_EPOCH)
         try:
-            known = accounting.read_fact(view, REMEMBERED_KEY)
+            known = read_fact(view, REMEMBERED_KEY)
         except Corrupt as error:
             log.error("The stored list of members is corrupt. The seeds are asked: {e}", e=error)
         else:
@@ -179,13 +180,13 @@ class NodeState:
         def job(txn: Transaction) -> None:
             self._write_fact(txn, ACTOR, actor.encode())
             # Without a stored bound the node could not tell false claims about its dots.
-            accounting.note_given(txn, 0)
+            actor_epochs.note_given(txn, 0)
             self._write_fact(txn, CLUSTER, cluster.encode())
             self._write_fact(txn, RELEASE, __version__.encode())
             if refill:
                 self._write_fact(txn, REFILL, ROW_FORMAT)
             if actor_epoch:
-                accounting.start_actor_epoch(txn, actor_epoch)
+                actor_epochs.start_actor_epoch(txn, actor_epoch)
 
         def take(_: None) -> None:
             self.actor, self.cluster, self.refilling = actor, cluster, refill
@@ -194,12 +195,12 @@ class NodeState:
 
     def start_actor_epoch(self, actor_epoch: int, *, refill: bool) -> Deferred[None]:
         """Start the actor epoch with the number `actor_epoch`, which must never have been used
-        (`dynamo.kernel.storage.records.accounting`). With `refill` the node also starts to recover
-        lost data."""
+        (`dynamo.kernel.storage.records.actor_epochs`). With `refill` the node also starts to
+        recover lost data."""
 
         @frees_space
         def job(txn: Transaction) -> None:
-            accounting.start_actor_epoch(txn, actor_epoch)
+            actor_epochs.start_actor_epoch(txn, actor_epoch)
             if refill:
                 self._write_fact(txn, REFILL, ROW_FORMAT)
 
@@ -233,7 +234,7 @@ class NodeState:
 
     def _write_fact(self, txn: Transaction, key: bytes, said: bytes) -> None:
         raise_format(txn, USUAL)
-        accounting.write_fact(txn, key, said)
+        write_fact(txn, key, said)
 
 
 @attrs.define
@@ -309,12 +310,12 @@ class BucketTable:
         buckets.
         """
         self.default_copies = copies
-        held = accounting.read_fact(self.engine.view(), COPIES)
+        held = read_fact(self.engine.view(), COPIES)
         before = copies if held is None else int.from_bytes(held)
         grown = [b for b in self.by_id.values() if b.properties.n is None and before < copies]
 
         def job(txn: Transaction) -> None:
-            accounting.write_fact(txn, COPIES, copies.to_bytes(4))
+            write_fact(txn, COPIES, copies.to_bytes(4))
             for bucket in grown:
                 self._begin_spreading(txn, bucket.bucket_id, before)
 

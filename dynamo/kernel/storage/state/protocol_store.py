@@ -10,7 +10,7 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 from dynamo.kernel.storage.state.node_state import FILE, RELEASE
 from dynamo.kernel.storage.state.store_format import raise_format
@@ -73,10 +73,10 @@ class ProtocolStore:
         @frees_space
         def job(txn: Transaction) -> None:
             try:
-                stored = int.from_bytes(accounting.read_fact(txn, OLDEST_ROW) or b"")
+                stored = int.from_bytes(read_fact(txn, OLDEST_ROW) or b"")
             except Corrupt:
                 stored = 0
-            accounting.write_fact(txn, OLDEST_ROW, max(stored, version).to_bytes(4))
+            write_fact(txn, OLDEST_ROW, max(stored, version).to_bytes(4))
             if version in STORE_FORMATS:
                 raise_format(txn, STORE_FORMATS[version])
 
@@ -85,9 +85,7 @@ class ProtocolStore:
     def save_members(self, known: KnownVersions) -> Deferred[None]:
         """Store the versions of the members, for the next start."""
         data = KNOWN.encode(known)
-        return self.committer.submit(
-            frees_space(lambda txn: accounting.write_fact(txn, MEMBERS_ROW, data))
-        )
+        return self.committer.submit(frees_space(lambda txn: write_fact(txn, MEMBERS_ROW, data)))
 
     def _met_here(self) -> tuple[int, ...]:
         """Return the version of commit 653158f5 if that has used the store before this release."""
@@ -97,7 +95,7 @@ class ProtocolStore:
 
     def _read(self, row: bytes) -> bytes:
         try:
-            return accounting.read_fact(self.engine.view(), row) or b""
+            return read_fact(self.engine.view(), row) or b""
         except Corrupt as error:
             log.error(
                 "A stored fact about releases is corrupt. Other members are asked: {e}",

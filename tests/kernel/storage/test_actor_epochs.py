@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dynamo.kernel.storage.records import accounting
+from dynamo.kernel.storage.records import actor_epochs
 from tests.support.disk import Disk, draft, record
 
 
 def signs_as(disk: Disk, actor: str = "me") -> str:
-    return accounting.current_actor(disk.engine.view(), actor)
+    return actor_epochs.current_actor(disk.engine.view(), actor)
 
 
 def stand_in(disk: Disk, key: bytes, name: str) -> str:

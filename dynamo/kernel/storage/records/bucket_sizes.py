@@ -1,0 +1,147 @@
+"""The number and size of the files that a node owns, for each bucket and in total.
+
+Each commit stores the sizes together with its records. Earlier releases only counted the total. If
+the two disagree, the next start counts again (`dynamo.kernel.storage.records.recount`).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping
+from operator import add, sub
+from typing import NamedTuple
+
+from dynamo.errors import Corrupt
+from dynamo.features.deliveries.rules.deliveries import PROGRESS_MARK
+from dynamo.kernel.model.formats.versions import VERSION_MARK
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.records import row_keys
+
+
+class BucketSize(NamedTuple):
+    """The number and size of the files of a bucket that a node owns, or a change of them."""
+
+    files: int = 0
+    """Keys of files with a live version."""
+
+    companions: int = 0
+    """Keys that a listing hides, such as the parts of an unfinished upload."""
+
+    size: int = 0
+    """Bytes of all versions of both."""
+
+    def plus(self, other: BucketSize) -> BucketSize:
+        """Return the sum of two sizes."""
+        return BucketSize(*map(add, self, other))
+
+    def minus(self, other: BucketSize) -> BucketSize:
+        """Return the difference of two sizes."""
+        return BucketSize(*map(sub, self, other))
+
+
+NO_FILES = BucketSize()
+
+
+TOTALS = b"totals"
+"""The row of `meta` with the number of owned keys and their bytes."""
+
+SIZE = b"size:"
+"""Prefix of the rows of `meta` with the `BucketSize` of a bucket. The bucket id follows."""
+
+_PAIR = struct.Struct(">qq")
+_SIZE = struct.Struct(">qqq")
+_PROGRESS = PROGRESS_MARK.encode()
+
+
+def totals(view: View) -> tuple[int, int]:
+    """Return the number of owned keys with a live version, and the bytes of all owned versions."""
+    try:
+        held = read_fact(view, TOTALS)
+    except Corrupt:
+        return (0, 0)
+    return (0, 0) if held is None else _PAIR.unpack(held)
+
+
+def read_sizes(view: View) -> dict[bytes, BucketSize]:
+    """Return what this node owns of each bucket, by bucket id."""
+    rows = [row for row, _ in view.scan("meta", SIZE, row_keys.after_prefix(SIZE))]
+    return {row.removeprefix(SIZE): _size_in(view, row) for row in rows}
+
+
+def _size_in(view: View, row: bytes) -> BucketSize:
+    """Return the size in a row, and 0 if the row is missing or corrupt."""
+    try:
+        held = read_fact(view, row)
+    except Corrupt:
+        return NO_FILES  # It disagrees with the totals, so the next start counts again.
+    return NO_FILES if held is None else BucketSize(*_SIZE.unpack(held))
+
+
+def count_change(
+    sizes: dict[bytes, BucketSize], bucket_id: bytes, key: bytes, old: Record, new: Record
+) -> None:
+    """Add the difference between two states of an owned record to `sizes`."""
+    objects, size = _extent(new)
+    if old.versions:
+        objects_before, size_before = _extent(old)
+        objects, size = objects - objects_before, size - size_before
+    if objects or size:
+        files, companions, all_bytes = sizes.get(bucket_id, NO_FILES)
+        if not is_companion(key):
+            files += objects
+        elif key.startswith(_PROGRESS):
+            return  # No client has stored it, and none could free its space.
+        else:
+            companions += objects
+        sizes[bucket_id] = BucketSize(files, companions, all_bytes + size)
+
+
+def add_up(txn: Transaction, changes: Mapping[bytes, BucketSize]) -> None:
+    """Add the changes of a whole commit to the stored sizes and totals."""
+    objects, size = totals(txn)
+    for bucket_id, change in changes.items():
+        _put_size(txn, bucket_id, _size_in(txn, SIZE + bucket_id).plus(change))
+        objects += change.files + change.companions
+        size += change.size
+    if changes:
+        write_fact(txn, TOTALS, _PAIR.pack(objects, size))
+
+
+def _put_size(txn: Transaction, bucket_id: bytes, size: BucketSize) -> None:
+    if any(size):
+        write_fact(txn, SIZE + bucket_id, _SIZE.pack(*size))
+    else:
+        txn.delete("meta", SIZE + bucket_id)
+
+
+def make_totals_agree(txn: Transaction, snapshot: View) -> None:
+    """Correct the totals by as much as they differed from the sizes of all buckets in an earlier
+    snapshot, inside a job."""
+    (objects, size), (more, larger) = totals(txn), disagreement(snapshot)
+    write_fact(txn, TOTALS, _PAIR.pack(objects - more, size - larger))
+
+
+def disagreement(view: View) -> tuple[int, int]:
+    """Return by how many objects and bytes the totals exceed the sizes of all buckets."""
+    (objects, size), sizes = totals(view), read_sizes(view).values()
+    counted = sum(each.files + each.companions for each in sizes)
+    return objects - counted, size - sum(each.size for each in sizes)
+
+
+def _extent(record: Record) -> tuple[int, int]:
+    """Return 1 if the record has a live version, otherwise 0, and the bytes of all versions."""
+    objects = size = 0
+    for version in record.versions:
+        size += version.size
+        if not version.deleted:
+            objects = 1
+    return objects, size
+
+
+def is_companion(key: bytes) -> bool:
+    """Return True if a record is no file. Old versions of a file count as files of their own."""
+    if b"\0" not in key:
+        return False
+    return not key.partition(b"\0")[2].startswith(VERSION_MARK)
