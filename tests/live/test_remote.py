@@ -31,10 +31,11 @@ from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.tree_responder import TreeResponder
 from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.request_signing import Signer

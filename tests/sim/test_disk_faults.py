@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.errors import Corrupt, StorageFull
-from dynamo.kernel.repair.housekeeping import ChunkSweep
+from dynamo.kernel.repair.chunk_sweep import ChunkSweep
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.disk import Disk
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter

@@ -11,10 +11,11 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from tests.support.disk import build_records, draft, now
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.kernel.model.record import Record, Version, make_draft
-from dynamo.kernel.repair.housekeeping import ChunkSweep
+from dynamo.kernel.repair.chunk_sweep import ChunkSweep
 from dynamo.kernel.storage.disk.chunks import Chunks, digest_of
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter

@@ -34,7 +34,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.rest.client_rights import RequestAccess, StoredRights, stored_rights
 
 AN_ACCESS_KEY = "an access key"

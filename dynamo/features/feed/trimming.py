@@ -8,9 +8,9 @@ import attrs
 
 from dynamo.features.feed.rules.listening import is_listened, listened_until_ms
 from dynamo.features.feed.storage import logs
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.node_state import BucketTable
 
 
 @attrs.define(eq=False)

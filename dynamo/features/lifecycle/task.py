@@ -28,8 +28,8 @@ from dynamo.features.versioning.rules.file_versions import FileVersion, VersionO
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.log import make_logger
 
 LOOKS_A_DAY = 10

@@ -15,7 +15,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import REMOTE_MARK
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS, TWIN_TRIES
 from dynamo.text.keys import StoreKey
 

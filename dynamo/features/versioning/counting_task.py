@@ -7,12 +7,12 @@ import attrs
 from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_counts import VersionCount
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.bucket_sizes import NO_FILES
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.node_state import BucketTable
 
 REST_STEPS = 10
 """Steps between two looks at all buckets."""

@@ -18,7 +18,7 @@ import msgspec
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 
@@ -87,9 +87,7 @@ def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
 
 def list_counted(view: View) -> list[bytes]:
     """Return the ids of the buckets that have a count."""
-    return [
-        row.removeprefix(_ROW) for row, _ in view.scan("meta", _ROW, row_keys.after_prefix(_ROW))
-    ]
+    return [row.removeprefix(_ROW) for row, _ in view.scan("meta", _ROW, after_prefix(_ROW))]
 
 
 def note_change(

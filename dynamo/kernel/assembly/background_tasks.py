@@ -28,8 +28,10 @@ from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.repair.anti_entropy import AntiEntropy
+from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
+from dynamo.kernel.repair.chunk_sweep import ChunkSweep
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
-from dynamo.kernel.repair.housekeeping import BucketCleanup, ChunkSweep, IndexMaintenance
+from dynamo.kernel.repair.index_maintenance import IndexMaintenance
 from dynamo.kernel.repair.index_retention import IndexRetention
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.packing import Packing

@@ -23,10 +23,11 @@ from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
 from dynamo.kernel.peers.tree_responder import TreeResponder
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 
 
 @attrs.frozen(kw_only=True)

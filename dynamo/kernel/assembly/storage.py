@@ -9,6 +9,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.directory.identity import check_directory
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.records.hints import HintStore
@@ -16,7 +17,7 @@ from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 
 
 class StorageParts:

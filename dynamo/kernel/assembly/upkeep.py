@@ -16,9 +16,9 @@ from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
-from dynamo.kernel.storage.state.node_state import BucketTable
 
 
 class Upkeep:

@@ -25,7 +25,7 @@ from dynamo.kernel.membership.peer_health import PeerHealth, Sign
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, first_page
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketMerge, BucketsReply
 from dynamo.log import make_logger

@@ -18,10 +18,11 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.ring.recovery import Progress, RecoveryProgress
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import encode_version

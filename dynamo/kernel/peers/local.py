@@ -21,10 +21,10 @@ from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.peers.chunk_verification import answer_verify
 from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import error_codec, peer_messages
 from dynamo.kernel.wire.error_codec import AGAIN
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest

@@ -11,8 +11,8 @@ import attrs
 
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.ring.recovery import ExchangeHistory
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-from dynamo.kernel.storage.state.node_state import BucketTable
 
 
 @attrs.define(eq=False)

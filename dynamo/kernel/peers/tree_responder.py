@@ -17,11 +17,11 @@ from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.peers.earlier_writes import EarlierWrites
 from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
 from dynamo.kernel.ring.ring import position
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 

@@ -15,6 +15,7 @@ import attrs
 
 from dynamo.kernel.peers.transfer import other_members
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.storage.disk.engine import after_prefix
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.unused_chunks import set_aside_unused
@@ -73,7 +74,7 @@ class ChunkAudit:
 
     async def _compare(self, first: int) -> None:
         records, start = self.records, bytes([first])
-        stop = row_keys.after_prefix(start)
+        stop = after_prefix(start)
         named = await records.preloader.call(
             lambda: {digest for digest, _ in records.engine.view().scan("refs", start, stop)}
         )

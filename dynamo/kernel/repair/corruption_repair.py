@@ -34,10 +34,10 @@ from dynamo.kernel.peers.read_dependencies import is_given_up
 from dynamo.kernel.peers.transfer import fetch_chunk, other_members, send_missing_chunks
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import ReadTally, majority
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.row_repair import RowRepair
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 

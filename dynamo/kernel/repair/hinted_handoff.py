@@ -41,9 +41,9 @@ from dynamo.kernel.peers.transfer import (
 )
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import Hint
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 

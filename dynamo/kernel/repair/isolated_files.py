@@ -19,10 +19,10 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.peers.transfer import deliver_to_owners
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire.peer_messages import Merge
 from dynamo.log import make_logger
 

@@ -39,12 +39,12 @@ from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 from dynamo.kernel.peers.tombstone_responder import ring_of
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import PurgeCandidate

@@ -11,7 +11,8 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 from dynamo.ops.cluster.operator_json import (
     BucketSizeJson,

@@ -21,7 +21,7 @@ from dynamo.http.request import Request
 from dynamo.http.site import AccessCheck, ApiRoutes, Audit, Site, site
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 from tests.support.http import Client
 from tests.support.routes import find_apis

@@ -22,8 +22,8 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.kernel.storage.state.protocol_store import ProtocolStore
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo

@@ -11,13 +11,14 @@ from hypothesis import strategies as st
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, row_keys
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import ScrubPosition
-from dynamo.kernel.storage.state.node_state import BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 from tests.support.disk import BUCKET_ID, Disk, draft, failing, now, record
 from tests.support.examples import examples
 

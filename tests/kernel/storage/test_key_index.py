@@ -13,7 +13,8 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.merkle import fingerprint, update_leaf
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.repair.housekeeping import IndexMaintenance
+from dynamo.kernel.repair.index_maintenance import IndexMaintenance
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import key_index, row_keys
@@ -23,7 +24,6 @@ from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.kernel.storage.state.node_state import BucketTable
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import MemoryEngine, Table
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record

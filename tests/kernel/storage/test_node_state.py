@@ -14,10 +14,11 @@ from dynamo.errors import StorageFull
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.storage.bucket_table import SMALL_BYTES, BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.node_state import SMALL_BYTES, BucketTable, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import MemoryEngine
 

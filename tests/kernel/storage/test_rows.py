@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Transaction
+from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Transaction, after_prefix
 from dynamo.kernel.storage.records import row_keys
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.examples import examples
@@ -85,7 +85,7 @@ def test_each_key_has_its_own_row_of_a_legal_length(one: bytes, other: bytes) ->
 
 @given(st.binary(min_size=1, max_size=4), st.binary(max_size=6))
 def test_the_end_of_a_prefix_range_excludes_all_other_keys(prefix: bytes, key: bytes) -> None:
-    end = row_keys.after_prefix(prefix)
+    end = after_prefix(prefix)
     inside = prefix <= key and (end is None or key < end)
     assert inside is (key.startswith(prefix) or (key > prefix and key.startswith(prefix)))
-    assert row_keys.after_prefix(b"\xff\xff") is None
+    assert after_prefix(b"\xff\xff") is None

@@ -29,7 +29,7 @@ from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.storage.files import newest_versions
 from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.commit_effects import RecordChange
 from dynamo.kernel.storage.row_codec import FEED_ROW
@@ -128,7 +128,7 @@ def logged_buckets(view: View) -> Iterator[bytes]:
     start: bytes | None = b""
     while start is not None and (row := next(view.keys(FEEDS, start), None)) is not None:
         yield row[: row_keys.BASE_BYTES]
-        start = row_keys.after_prefix(row[: row_keys.BASE_BYTES])
+        start = after_prefix(row[: row_keys.BASE_BYTES])
 
 
 def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
@@ -140,7 +140,7 @@ def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
 
 def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
     """Return the head of a log, without which it has ended, and its first rows."""
-    rows = view.scan(FEEDS, bucket_id, row_keys.after_prefix(bucket_id))
+    rows = view.scan(FEEDS, bucket_id, after_prefix(bucket_id))
     return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
 
 

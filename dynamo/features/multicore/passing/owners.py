@@ -10,7 +10,7 @@ from dynamo.http.request_head import RequestHead
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 
 METHODS = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE"))
 _OBJECTS = b"/v1/buckets/"

@@ -52,7 +52,7 @@ from dynamo.kernel.model.bucket import (
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
     BucketClaim,
     BucketClaimReply,

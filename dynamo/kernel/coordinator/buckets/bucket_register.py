@@ -26,7 +26,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
 from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
     BucketForward,
     BucketMerge,

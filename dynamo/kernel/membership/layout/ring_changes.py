@@ -23,7 +23,7 @@ from dynamo.kernel.ring.layout.layout import (
     with_member,
     without,
 )
-from dynamo.kernel.storage.state.node_state import BucketTable
+from dynamo.kernel.storage.bucket_table import BucketTable
 
 PATIENCE_S = 5.0
 """Seconds for which a change is tried until a majority of the members agrees."""

@@ -13,7 +13,7 @@
 A chunk is the file `xx/DIGEST`, where `xx` are the first two hex digits of its digest. It is made
 in `tmp/` by write, fsync, rename, and fsync of the directory. Pillai et al., "All file systems are
 not created equal" (2014), say why each step is needed. `delete` does not sync. If a deleted chunk
-comes back after a crash, `dynamo.kernel.repair.housekeeping.ChunkSweep` removes it.
+comes back after a crash, `dynamo.kernel.repair.chunk_sweep.ChunkSweep` removes it.
 """
 
 from __future__ import annotations

@@ -172,3 +172,9 @@ class Engine(Protocol):
         """Return how many bytes of the disk the store takes."""
 
     def close(self) -> None: ...
+
+
+def after_prefix(prefix: bytes) -> bytes | None:
+    """Return the smallest byte string above all that begin with `prefix`, or None."""
+    stripped = prefix.rstrip(b"\xff")
+    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else None

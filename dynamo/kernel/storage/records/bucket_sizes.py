@@ -15,9 +15,8 @@ from dynamo.errors import Corrupt
 from dynamo.features.deliveries.rules.deliveries import PROGRESS_MARK
 from dynamo.kernel.model.formats.versions import VERSION_MARK
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.records import row_keys
 
 
 class BucketSize(NamedTuple):
@@ -66,7 +65,7 @@ def totals(view: View) -> tuple[int, int]:
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
     """Return what this node owns of each bucket, by bucket id."""
-    rows = [row for row, _ in view.scan("meta", SIZE, row_keys.after_prefix(SIZE))]
+    rows = [row for row, _ in view.scan("meta", SIZE, after_prefix(SIZE))]
     return {row.removeprefix(SIZE): _size_in(view, row) for row in rows}
 
 

@@ -28,9 +28,9 @@ from operator import attrgetter
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import Chunks
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.facts import write_fact
-from dynamo.kernel.storage.records import actor_epochs, row_keys
+from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects
 from dynamo.kernel.storage.row_codec import META, REFS
 
@@ -193,7 +193,7 @@ def has_list(view: View, number: int) -> bool:
 
 def list_numbers(view: View) -> list[int]:
     """Return the numbers of all pending lists."""
-    rows = view.scan("meta", PENDING, row_keys.after_prefix(PENDING))
+    rows = view.scan("meta", PENDING, after_prefix(PENDING))
     return [_NUMBER.unpack(row.removeprefix(PENDING))[0] for row, _ in rows]
 
 

@@ -16,9 +16,9 @@ import struct
 from collections.abc import Iterable, Mapping
 
 from dynamo.errors import Corrupt
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.records import actor_epochs, record_rows, row_keys
+from dynamo.kernel.storage.records import actor_epochs, record_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD
 from dynamo.kernel.storage.row_codec import HINT, Hint
@@ -48,7 +48,7 @@ class HintStore:
     def __init__(self, view: View) -> None:
         self.counts: dict[str, int] = {}
         """The number of hints for each target. Targets without hints are left out."""
-        for key, name in view.scan("meta", TARGET_PREFIX, row_keys.after_prefix(TARGET_PREFIX)):
+        for key, name in view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX)):
             target = key[len(TARGET_PREFIX) :]
             there = _stored_count(view, target)
             there = _count(view, target) if there is None else there
@@ -72,9 +72,7 @@ class HintStore:
         """Return up to `limit` hints for `target` after the row `after`, each with its row key."""
         base = target_id(target)
         found = []
-        for place, data in view.scan(
-            HINTS, max(base, after + b"\x00"), row_keys.after_prefix(base)
-        ):
+        for place, data in view.scan(HINTS, max(base, after + b"\x00"), after_prefix(base)):
             hint = _hint(place, data)
             if hint is not None:
                 found.append((place, hint))
@@ -126,7 +124,7 @@ def _stored_count(view: View, target: bytes) -> int | None:
 
 
 def _count(view: View, target: bytes) -> int:
-    return sum(1 for _ in view.scan(HINTS, target, row_keys.after_prefix(target)))
+    return sum(1 for _ in view.scan(HINTS, target, after_prefix(target)))
 
 
 def delete_hints(
@@ -159,7 +157,7 @@ def delete_hints(
 
 def all_targets(view: View, but: str = "") -> list[bytes]:
     """Return the ids of all targets that ever had a hint here, except the one named `but`."""
-    named = view.scan("meta", TARGET_PREFIX, row_keys.after_prefix(TARGET_PREFIX))
+    named = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
     return [key[len(TARGET_PREFIX) :] for key, name in named if name != but.encode()]
 
 

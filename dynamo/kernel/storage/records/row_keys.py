@@ -18,7 +18,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 
 BASE_BYTES = 8
 SEGMENT = 470
@@ -106,12 +106,6 @@ def in_step(
                 values.append((i, head[1]))
                 heads[i] = next(walks[i], None)
         yield key, values
-
-
-def after_prefix(prefix: bytes) -> bytes | None:
-    """Return the smallest byte string above all that begin with `prefix`, or None."""
-    stripped = prefix.rstrip(b"\xff")
-    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else None
 
 
 def _range_of(base: bytes, head: bytes) -> bytes:

@@ -14,6 +14,7 @@ from itertools import islice
 import attrs
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.storage.bucket_table import COPIES
 from dynamo.kernel.storage.disk.lmdb_file import Gap, Head, LmdbFile
 from dynamo.kernel.storage.disk.lmdb_pages import TREE
 from dynamo.kernel.storage.records import actor_epochs
@@ -34,7 +35,7 @@ VITAL = (
     node_state.ACTOR,
     node_state.ACTORS_KEY,
     node_state.CLUSTER,
-    node_state.COPIES,
+    COPIES,
     node_state.IDENTITY,
     node_state.INCARNATION,
     actor_epochs.ACTOR_EPOCH,

@@ -12,8 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dynamo.errors import Corrupt, StorageFault
-from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records.row_keys import after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.row_codec import META, ROW_FORMAT
 
 FORMATS = {

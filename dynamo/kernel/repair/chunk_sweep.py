@@ -1,0 +1,85 @@
+"""Deletes the chunks that an earlier process has left of unfinished uploads."""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.errors import Corrupt, DynamoError
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.recount import Recount, needs_recount
+from dynamo.log import make_logger
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class ChunkSweep:
+    """The task that looks at all chunk files once after a start.
+
+    It counts their bytes, and deletes those that no record refers to. Chunks that uploads have
+    written since the start are kept. The references are counted again from the records before the
+    first chunk is deleted, because a row may have got lost, and also if a record was corrupt. If
+    the chunks are `is_doubted`, none is deleted.
+    """
+
+    records: RecordStore
+    removed: int = 0
+    """The number of chunks that were deleted."""
+
+    _next: int = 0
+    """The first byte of the chunks that come next."""
+
+    _recount: Recount | None = None
+    _is_counted: bool = False
+    """True once the references were counted again, or that has failed."""
+
+    _unused: list[bytes] = attrs.field(factory=list)
+    """Chunks without a reference that wait for the count."""
+
+    async def step(self) -> bool:
+        """Look at the next files. Return True if there are more."""
+        records = self.records
+        if self._next > 255 and not self._unused:
+            return False
+        if self._next == 0 and await records.reference_jobs.release_left():
+            return True
+        if (self._next == 0 or self._unused) and await self._count_references():
+            return True
+        names, self._unused = self._unused, []
+        if not names:
+            names = await records.chunks.count(self._next)
+            self._next += 1
+        unused = [] if records.chunks.is_doubted else await records.unreferenced(names)
+        unused = [digest for digest in unused if not records.uses.is_used(digest)]
+        if unused and not self._is_counted:
+            self._unused = unused
+            return True
+        if unused:
+            await records.discard(unused)
+            self.removed += len(unused)
+        if self._next > 255 and self.removed:
+            log.info(
+                "Removed {n} chunks that unfinished writes had left on the disk", n=self.removed
+            )
+        return True
+
+    async def _count_references(self) -> bool:
+        """Count the references in some records, if that is needed. Return True if more are left."""
+        records = self.records
+        if self._recount is None:
+            is_needed = self._unused or needs_recount(records.engine.view())
+            if self._is_counted or not is_needed:
+                return False
+            self._recount = Recount(records.engine.snapshot())
+        recount = self._recount
+        try:
+            if await records.preloader.call(recount.step):
+                return True
+            await records.submit(recount.correct, frees_space=True)
+        except Corrupt:
+            log.debug("A record is still corrupt, so references are counted after the next start")
+        except DynamoError:
+            self._recount = None  # Its snapshot may be closed, so the next step begins anew.
+            raise
+        self._recount, self._is_counted = None, True
+        return False

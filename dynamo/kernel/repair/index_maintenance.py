@@ -1,0 +1,52 @@
+"""Builds the Merkle trees after a start, and writes changes of the key index to disk."""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.versioning.counting_task import VersionCounting
+from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.storage.records.record_store import RecordStore
+
+PENDING = 8192
+"""Changes of the key index that may wait in memory while there are other writes: about 3 MB."""
+
+
+@attrs.define(eq=False)
+class IndexMaintenance:
+    """The task that keeps the key index on disk and the Merkle trees in memory up to date.
+
+    First it counts all keys into the trees, which takes many steps. The index on disk must not
+    change meanwhile. That is certain because the same task writes it, and only after the count. It
+    writes when many changes wait in memory, or when nothing else is written.
+
+    Trees are counted again if a bucket's number of copies changes. When all that is done, the task
+    counts the files of buckets with versioning.
+    """
+
+    merkle_index: MerkleIndex
+    records: RecordStore
+    buckets: BucketTable
+    _versions: VersionCounting = attrs.field(
+        default=attrs.Factory(lambda self: VersionCounting(self.records, self.buckets), True)
+    )
+    _flushing: bool = False
+    _commits: int = -1
+    """The number of commits at the last step. If it has not changed, nothing else is written."""
+
+    async def step(self) -> bool:
+        """Do a bounded piece of work. Return True if there is more to do now."""
+        records = self.records
+        if self._flushing:
+            self._flushing = await records.key_index.flush(records.committer)
+            self._commits = records.committer.commits
+            return self._flushing
+        if not self.merkle_index.has_begun:
+            self.merkle_index.begin(records.key_index.pending)
+        if not self.merkle_index.is_complete:
+            return not await self.merkle_index.count(records.engine, records.preloader.run)
+        quiet, self._commits = records.committer.commits == self._commits, records.committer.commits
+        index = records.key_index
+        self._flushing = len(index.pending) >= PENDING or (quiet and index.is_behind)
+        return self._flushing or await self._versions.step()

@@ -1,0 +1,267 @@
+"""The bucket table: the states of all buckets, which every node keeps whole.
+
+It is read once at the start and kept in memory. Changes are jobs of the group commit. They take
+effect in memory only when they are on disk.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import Corrupt
+from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, describe_name
+from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, after_prefix
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
+from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.row_codec import BUCKET, STATE
+from dynamo.log import make_logger
+
+SPREADING = b"spreading:"
+"""The beginning of the rows of `meta` for buckets that got more copies of each file. A new owner
+may still lack their files. The bucket id follows. The value is the number of copies before."""
+
+COPIES = b"copies"
+"""The row of `meta` with the number of copies in buckets that ask for none, as last configured."""
+
+SMALL_BYTES = 4096
+"""Size of the largest state of a bucket that a full disk stores too (`size_of`).
+
+All members have to store a change. So otherwise one full disk would keep all clients from making
+and changing buckets. Ten thousand states of this size leave room for deletes."""
+
+log = make_logger()
+
+
+@attrs.define
+class BucketTable:
+    """The states of all buckets that this node knows, including deleted ones.
+
+    It also has the entries that are replicated like buckets (`ENTRY_MARK`).
+    """
+
+    engine: Engine
+    committer: GroupCommitter
+
+    states: dict[str, Bucket] = attrs.field(factory=dict)
+    """The state of each bucket, by name."""
+
+    by_id: dict[bytes, Bucket] = attrs.field(factory=dict)
+    """The buckets that exist, by bucket id."""
+
+    gone: dict[bytes, str] = attrs.field(factory=dict)
+    """The names of deleted buckets, by bucket id."""
+
+    doubtful: set[bytes] = attrs.field(factory=set)
+    """The ids of the buckets that an earlier deletion may still end (`Bucket.is_in_doubt`)."""
+
+    sizes: Counter[bytes] = attrs.field(factory=Counter)
+    """The memory that each bucket takes with its rights, by bucket id. It also has the rights in
+    deleted buckets."""
+
+    access: AccessTable = attrs.field(factory=AccessTable)
+    """The access keys and rights, which are entries of this table too."""
+
+    default_copies: int = 0
+    """The number of copies in buckets that ask for none."""
+
+    spreading: dict[bytes, int] = attrs.field(factory=dict)
+    """The ids of the buckets that got more copies of each file, and whose files this node may still
+    lack. Each has the number of copies before."""
+
+    on_copies_changed: Callable[[bytes], object] = lambda bucket_id: None
+    """Called with the bucket id as soon as the new number of copies is in force here."""
+
+    watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
+    """Called with each state that was merged, as soon as it is stored."""
+
+    unstored: dict[str, Bucket] = attrs.field(factory=dict)
+    """Newer states than those in `states`, which the disk has not taken yet (`hold`)."""
+
+    _digest: str = ""
+
+    def load(self) -> None:
+        """Load the states from the data directory.
+
+        A corrupt state is left out. Members compare their states and exchange those that differ, so
+        it comes back.
+        """
+        for row, data in self.engine.view().scan("buckets", b""):
+            try:
+                self._take(STATE.decode(row, data))
+            except Corrupt as error:
+                thing = describe_name(row.decode("utf-8", "replace"))
+                log.error(
+                    "The state of {thing} is corrupt. Other members are asked: {e}",
+                    thing=thing,
+                    e=error,
+                )
+        rows = self.engine.view().scan("meta", SPREADING, after_prefix(SPREADING))
+        self.spreading = {row[len(SPREADING) :]: int.from_bytes(was) for row, was in rows}
+
+    def use_default_copies(self, copies: int) -> None:
+        """Take `copies` as the number for buckets that ask for none. Call this once after `load`.
+
+        If the configuration has a higher number than before, this node may lack files of all these
+        buckets.
+        """
+        self.default_copies = copies
+        held = read_fact(self.engine.view(), COPIES)
+        before = copies if held is None else int.from_bytes(held)
+        grown = [b for b in self.by_id.values() if b.properties.n is None and before < copies]
+
+        def job(txn: Transaction) -> None:
+            write_fact(txn, COPIES, copies.to_bytes(4))
+            for bucket in grown:
+                self._begin_spreading(txn, bucket.bucket_id, before)
+
+        if held is None or before != copies:
+            sole_outcome(self.engine.commit([frees_space(job)]))
+            self.spreading.update({bucket.bucket_id: before for bucket in grown})
+
+    def _begin_spreading(self, txn: Transaction, bucket_id: bytes, before: int) -> None:
+        txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
+
+    def digest(self) -> str:
+        """Return a fingerprint of all states. It is equal on nodes that know the same states."""
+        if not self._digest:
+            whole = hashlib.blake2b(digest_size=8)
+            for name in sorted(self.states):
+                whole.update(BUCKET.encode(self.states[name]))
+            self._digest = whole.hexdigest()
+        return self._digest
+
+    def get(self, name: str) -> Bucket:
+        """Return the state of a bucket. An unknown bucket has generation 0."""
+        return self.unstored.get(name) or self.states.get(name) or Bucket(name)
+
+    def stored(self, name: str) -> Bucket:
+        """Return the state of a bucket that is on disk."""
+        return self.states.get(name) or Bucket(name)
+
+    def hold(self, incoming: Iterable[Bucket]) -> None:
+        """Serve clients by states that the disk has not taken. No data is freed or moved yet."""
+        for bucket in incoming:
+            state = self.get(bucket.name).merge(bucket)
+            if state != self.stored(bucket.name) and state.generation <= GENERATIONS_MAX:
+                self.unstored[bucket.name] = state
+                if state.is_entry:
+                    self.access.update(state)
+
+    def copies_of(self, bucket_id: bytes, default: int) -> int:
+        """Return how many copies of its keys a bucket wants, or `default` if that is not known."""
+        bucket = self.by_id.get(bucket_id)
+        return (bucket.properties.n if bucket is not None else None) or default
+
+    def may_keep_latest(self, bucket_id: bytes) -> bool:
+        """Return False if a bucket is known to keep siblings."""
+        bucket = self.by_id.get(bucket_id)
+        return bucket is None or bucket.properties.conflicts == "latest"
+
+    def copies_wanted(self, default: int) -> int:
+        """Return the highest number of copies that any bucket wants."""
+        return max(self.copy_counts(default))
+
+    def copy_counts(self, default: int) -> frozenset[int]:
+        """Return all numbers of copies that buckets want, including `default`."""
+        asked = [bucket.properties.n or default for bucket in self.by_id.values()]
+        return frozenset([default, *asked])
+
+    def merge(self, incoming: Iterable[Bucket]) -> Deferred[list[Bucket]]:
+        """Merge states from another node. The Deferred fires with the stored results.
+
+        A state with more than `GENERATIONS_MAX` generations is false, and is left out. On a full
+        disk only deletions and small states are stored.
+        """
+        incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
+        grown: dict[bytes, int] = {}
+
+        def job(txn: Transaction) -> list[Bucket]:
+            held = []
+            grown.clear()
+            for bucket in incoming:
+                row = bucket.name.encode()
+                old, whole = self._stored(txn, row, bucket.name)
+                new = old.merge(bucket)
+                if new != old or not whole:
+                    txn.put("buckets", row, STATE.encode(row, new))
+                if new.is_there and old.generation == new.generation:
+                    before = self._copies(old)
+                    if before != self._copies(new):
+                        # If it grows in two steps, the first owners have the files.
+                        before = min(before, self.spreading.get(new.bucket_id, before))
+                        self._begin_spreading(txn, new.bucket_id, before)
+                        grown[new.bucket_id] = before
+                held.append(new)
+            return held
+
+        def take(held: list[Bucket]) -> list[Bucket]:
+            for bucket in held:
+                self._take(bucket)
+                for watcher in self.watchers:
+                    watcher(bucket)
+            for bucket_id, before in grown.items():
+                self.spreading[bucket_id] = before
+                self.on_copies_changed(bucket_id)
+            return held
+
+        if all(size_of(bucket) <= SMALL_BYTES for bucket in incoming):
+            frees_space(job)
+        return self.committer.submit(job, take)
+
+    def end_spreading(self, bucket_id: bytes) -> Deferred[None]:
+        """Store that this node has the files of a bucket that got more copies of each."""
+        self.spreading.pop(bucket_id, None)
+        row = SPREADING + bucket_id
+        return self.committer.submit(frees_space(lambda txn: txn.delete("meta", row)))
+
+    def _copies(self, bucket: Bucket) -> int:
+        return bucket.properties.n or self.default_copies
+
+    def _stored(self, txn: Transaction, row: bytes, name: str) -> tuple[Bucket, bool]:
+        """Return the state on disk. If it is corrupt, return the one in memory, and False."""
+        data = txn.get("buckets", row)
+        if data is None:
+            return Bucket(name), True
+        try:
+            return STATE.decode(row, data), True
+        except Corrupt:
+            return self.states.get(name) or Bucket(name), False
+
+    def _take(self, bucket: Bucket) -> None:
+        old = self.states.get(bucket.name)
+        known = 0 if old is None else old.generations_gone
+        if old is not None:
+            bucket = old.merge(bucket)
+            self.by_id.pop(old.bucket_id, None)
+            self.doubtful.discard(old.bucket_id)
+            self._count(old, -size_of(old))
+        self._count(bucket, size_of(bucket))
+        self.states[bucket.name] = bucket
+        self._digest = ""
+        if bucket.name in self.unstored:
+            self.hold([bucket.merge(self.unstored.pop(bucket.name))])
+        if bucket.is_entry:
+            self.access.update(self.get(bucket.name))
+            return
+        if bucket.is_there:
+            self.by_id[bucket.bucket_id] = bucket
+            if bucket.is_in_doubt:
+                self.doubtful.add(bucket.bucket_id)
+        for generation in range(known + 1, bucket.generations_gone + 1):
+            self.gone[Bucket(bucket.name, generation).bucket_id] = bucket.name
+
+    def _count(self, state: Bucket, size: int) -> None:
+        """Add the size of a state to that of its bucket."""
+        bucket_id = bucket_id_of(state)
+        if size and bucket_id is not None:
+            self.sizes[bucket_id] += size
+            if not self.sizes[bucket_id]:
+                del self.sizes[bucket_id]
