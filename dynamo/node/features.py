@@ -20,6 +20,9 @@ from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.setup import AccessSetup, tell_cluster
 from dynamo.features.bucket_settings.api import SettingsApi
+from dynamo.features.conditions.acceptor import Acceptor
+from dynamo.features.conditions.old_proposals import OldProposals
+from dynamo.features.conditions.take_over import ProposalTakeOver
 from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
@@ -29,19 +32,23 @@ from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reading import FeedReader
-from dynamo.features.feed.responder import FeedResponder
-from dynamo.features.feed.waiting import Waiters
+from dynamo.features.feed.rules.listening import is_listened
+from dynamo.features.feed.service import Feed
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
+from dynamo.features.lifecycle.expiry import FileExpiry
+from dynamo.features.lifecycle.task import Lifecycle
 from dynamo.features.mirrors.mirrors_api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
+from dynamo.features.mirrors.tombstones import CopiedDeletes
 from dynamo.features.multicore.processes import OwnProcesses
 from dynamo.features.object_lock.buckets import BucketLocks
 from dynamo.features.quotas.service import Quotas
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.features.versioning.api import VersionsApi
+from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
 from dynamo.features.webhooks.sending import Webhooks
 from dynamo.http.routes import ApiRoutes
@@ -64,6 +71,7 @@ def build_seams(config: Config, env: Environment) -> Seams:
         audit=build_audit(config, env.wall_clock),
         messages=PEER_MESSAGES,
         older_members=FirstRelease,
+        is_listened=is_listened,
         coordinator=partial(_build_coordinator_seams, config, env),
     )
 
@@ -91,7 +99,16 @@ class Features:
         kernel.replica.local.handlers.update(forwarded.handlers())
         assert isinstance(coordinator.seams.cipher, Encryption)
         self.encryption = coordinator.seams.cipher
-        self.changes = _build_feed(kernel)
+        self.feed = feed = Feed(kernel, config.events.keep_seconds)
+        self.changes = feed.reader
+        self.acceptor = Acceptor(
+            kernel.storage.records, kernel.cluster.view, kernel.replica.read_dependencies
+        )
+        handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
+        kernel.replica.local.handlers.update(handlers | self.acceptor.handlers())
+        kernel.storage.records.hooks.append(feed.responder)
+        kernel.storage.records.counter = VersionCounter(kernel.storage.records)
+        _add_background(kernel, config, feed, self.acceptor)
         self.deliveries = _build_deliveries(kernel, config, self.changes)
         env.metrics.add_gauges(partial(delivery_readings, self.deliveries))
         self.problem_sources = (self.deliveries,)
@@ -164,16 +181,27 @@ class Features:
         return S3Api(store, self.gate, names, new_id).app
 
 
-def _build_feed(kernel: Kernel) -> FeedReader:
-    """Return the reader of feeds, and let the readers on all members ask this one."""
-    storage, cluster, replica = kernel.storage, kernel.cluster, kernel.replica
-    awaited = replica.read_dependencies.members_awaited
-    responder = FeedResponder(
-        cluster.view, storage.records, awaited, storage.hybrid, cluster.wall_ms
+def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Acceptor) -> None:
+    storage, cluster, env = kernel.storage, kernel.cluster, kernel.env
+    writer = kernel.coordinator.seams.conditional
+    assert isinstance(writer, ConditionalWriter)
+    day_ms = max(1, round(config.lifecycle.day_seconds * 1000))
+    lifecycle = Lifecycle(
+        view=cluster.view,
+        records=storage.records,
+        buckets=storage.buckets,
+        expiry=FileExpiry(kernel.coordinator, day_ms, cluster.wall_ms),
+        copies=config.replication.n,
+        wall_ms=cluster.wall_ms,
+        day_ms=day_ms,
     )
-    waiters = Waiters(kernel.env.reactor)
-    replica.local.handlers.update(responder.handlers() | {FeedWake: waiters.wake})
-    return FeedReader(kernel.coordinator, kernel.parts.keep_ms, waiters)
+    kernel.background.add(
+        lifecycle,
+        feed.trimming,
+        OldProposals(acceptor, writer, storage.node_state, env.rng),
+        tombstone_keepers=[feed.trimming, CopiedDeletes(storage.buckets)],
+        moved_state=[ProposalTakeOver(cluster.view, acceptor, env.reactor, cluster.agreed_clock)],
+    )
 
 
 def _build_deliveries(kernel: Kernel, config: Config, feed: FeedReader) -> DeliveryService:

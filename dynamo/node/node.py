@@ -95,7 +95,7 @@ class Node(Service):
         self.node_state, self.layout_store = storage.node_state, storage.layout_store
         self.merkle_index = storage.merkle_index
         self.view, self.identity, self.protocol = cluster.view, cluster.identity, cluster.protocol
-        self.local, self.upkeep, self.changing = replica.local, replica.upkeep, cluster.ring_changes
+        self.local, self.changing = replica.local, cluster.ring_changes
         self.tombstone_responder, self.metrics = replica.tombstone_responder, kernel.env.metrics
         self.changes, self.deliveries = self.features.changes, self.features.deliveries
         self.access_setup, self.defaults = (

@@ -108,7 +108,7 @@ class Ops:
             storage.chunks,
             kernel.cluster.view,
             background.runner,
-            background.upkeep.scrub,
+            background.scrub,
             background.anti_entropy.counters,
             kernel.replica.tombstone_responder,
         )

@@ -229,7 +229,7 @@ async def test_a_read_does_not_wait_for_a_question_about_chunks(pair: Pair) -> N
     """The answer to such a question waits for a commit, or for many if the file is large."""
     far = pair.far(pair.serve(Signer([])))
     waiting = Deferred[Any]()
-    pair.disk.records.run_between_commits = lambda call: waiting
+    pair.disk.records.committer.between_commits = lambda call: waiting
     asked = far.call(peer_messages.ChunksMissing((b"d" * 32,), b"upload"))
     read = far.call(peer_messages.Read(BUCKET_ID, b"k", True))
     reply = await read.addTimeout(2, reactor)

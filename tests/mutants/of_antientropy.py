@@ -11,9 +11,9 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.repair.anti_entropy:AntiEntropy.step",
-                "    now = self.seconds()\n",
-                "    return False\n    now = self.seconds()\n",
+                "dynamo.kernel.repair.anti_entropy:AntiEntropy._repair_or_compare",
+                "    now = self.clock.seconds()\n",
+                "    return False\n    now = self.clock.seconds()\n",
             ),
         ),
     ),
@@ -84,7 +84,7 @@ MUTANTS = (
         ("I6", "I9"),
         (
             Edit(
-                "dynamo.kernel.repair.scrub:Scrubber.step",
+                "dynamo.kernel.repair.scrub:Scrubber._go_on",
                 "    now = self.clock.seconds()\n    if",
                 "    return False\n    now = self.clock.seconds()\n    if",
             ),

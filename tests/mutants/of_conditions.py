@@ -175,7 +175,7 @@ MUTANTS = (
         "empty-owner-votes",
         "An owner that has lost its disk votes before it has copied anything back.",
         "empty_owner_is_asked_to_vote",
-        Edit(f"{ACCEPTOR}._get_ready", " or self.lacks_data(*place)", ""),
+        Edit(f"{ACCEPTOR}._get_ready", " or self.read_dependencies.lacks_data(*place)", ""),
     ),
     _without(
         "proposals-not-copied-back",

@@ -85,9 +85,9 @@ MUTANTS = (
         "Tombstones are purged although a reader may come back.",
         lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("latest"),
         Edit(
-            "dynamo.kernel.repair.tombstone_collector:TombstoneCollector._is_needed",
-            "kept_ms and is_young",
-            "False",
+            "dynamo.features.feed.trimming:LogTrimming.needs_tombstone",
+            "return is_deleted_since(",
+            "return False and is_deleted_since(",
         ),
     ),
     _without(
@@ -123,7 +123,7 @@ MUTANTS = (
         "feed-counts-empty-disks",
         "Owners that have lost their disks count towards a majority.",
         tests.test_owners_that_have_lost_their_disks_bring_no_old_state_back,
-        Edit(f"{RESPONDER}._copies", " and not self.members_awaited(bucket_id, file, True)", ""),
+        Edit(f"{RESPONDER}._copies", " and not awaited", ""),
     ),
     _without(
         "feed-passes-what-it-cannot-read",

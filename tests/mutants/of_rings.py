@@ -33,9 +33,9 @@ SPEAKING = (
         "if False:",
     ),
     Edit(
-        "dynamo.kernel.assembly.background_tasks:BackgroundTasks._step_as_member",
-        "return self._view.joined and await step()",
-        "return await step()",
+        "dynamo.kernel.background.runner:Runner._may_run",
+        "return not task.needs_membership or self._node.is_member()",
+        "return True",
     ),
 )
 """A removed member delivers its hints. This has no effect alone, because the others refuse them. A

@@ -13,7 +13,6 @@ from twisted.internet.task import Clock
 from dynamo.http.errors import PROBLEM_TYPE
 from dynamo.http.site import site
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.background.runner import Runner, Task
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -22,6 +21,7 @@ from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.member_json import member_json
 from dynamo.ops.processes import Processes
 from tests.support.http import Client, Response
+from tests.support.tasks import ScriptedTask, make_runner
 
 PATH = "/v1/background"
 
@@ -33,12 +33,14 @@ class Desk:
     def __init__(self) -> None:
         self.clock = Clock()
         self.admission = AdmissionControl(0.05)
-        self.runner = Runner(self.clock, self.admission)
+        self.runner = make_runner(self.clock, self.admission)
         self.done = 0
         self.steps = 0
         self.waiting: Deferred[bool] = Deferred()
-        self.runner.add(Task("handoff", self._step, idle_s=1.0, progress=lambda: (self.done, 4)))
-        self.runner.add(Task("scrub/2", self._idle, idle_s=1.0))
+        self.runner.add(
+            ScriptedTask("handoff", self._step, idle_s=1.0, progress=lambda: (self.done, 4))
+        )
+        self.runner.add(ScriptedTask("scrub/2", self._idle, idle_s=1.0))
         face = BackgroundApi(self.runner, Processes("n1"))
         self.client = Client(
             site(face.app, reactor=self.clock, wall_clock=lambda: 0.0, body_limit=100)

@@ -386,6 +386,5 @@ def copies_on(clock: Clock, disk: Disk) -> RecordStore:
         disk.engine,
         disk.chunks,
         committer=GroupCommitter(disk.engine, disk.run, call_later=clock.callLater),
-        run_between_commits=disk.run,
         preloader=disk.preloader,
     )

@@ -451,7 +451,7 @@ class TestCluster:
         """Run the corruption repair of these nodes, or of all, until none makes progress."""
         for _ in range(1000):
             steps = [
-                self.run(self.nodes[name].upkeep.corruption_repair.step())
+                self.run(self.nodes[name].background.corruption_repair.step())
                 for name in names or self.names
                 if self.nodes[name].alive
             ]
@@ -461,7 +461,7 @@ class TestCluster:
 
     def scrub(self, name: str, passes: int = 1) -> None:
         """Scrub a node's disk this many times, and repair what is found."""
-        scrub = self.nodes[name].upkeep.scrub
+        scrub = self.nodes[name].background.scrub
         goal = scrub.passes + passes
         for _ in range(100_000):
             if scrub.passes >= goal:

@@ -366,7 +366,7 @@ class TestNode(Node):
         tasks, parts = self.background, self.kernel.replica
         self.hinted_handoff, self.cleanup = tasks.hinted_handoff, tasks.cleanup
         self.disk_recovery, self.transfer = tasks.disk_recovery, tasks.transfer
-        self.repair, self.census = tasks.anti_entropy, tasks._census
+        self.repair, self.census = tasks.anti_entropy, tasks.index_maintenance
         self.tombstone_collector = tasks.tombstone_collector
         self.read_dependencies, self.keeper = parts.read_dependencies, parts.tree_responder
         self.in_flight, self.refilling = self.records.in_flight, self.kernel.cluster.refilling

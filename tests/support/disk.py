@@ -8,15 +8,15 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import Chunks, digest_of
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.records import chunk_references
-from dynamo.kernel.storage.records.hints import HintStore
-from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.runtime.worker_threads import Run, run_here
@@ -29,24 +29,38 @@ BUCKET_ID = b"bucket-1"
 
 def build_records(engine: Engine, chunks: Chunks, run: Run = run_here, **parts: Any) -> RecordStore:
     """Return a store of records. `run` runs its commits, and `parts` replace the defaults."""
+    committer = GroupCommitter(engine, run)
     defaults: dict[str, Any] = {
-        "committer": GroupCommitter(engine, run),
-        "run_between_commits": run_here,
+        "committer": committer,
         "preloader": preloader(run_here),
         "observe": lambda stamp: None,
         "merkle_index": MerkleIndex(8, lambda bucket_id: 3),
-        "deleted_buckets": {},
-        "may_keep_latest": lambda bucket_id: False,
-        "request_repair": lambda bucket_id, key: None,
-        "count_corruption": lambda kind: None,
+        "buckets": buckets_with_siblings(engine, committer),
     }
-    return RecordStore(
-        engine=engine,
-        chunks=chunks,
-        hints=HintStore(engine.view()),
-        key_index=KeyIndex(engine.view()),
-        **(defaults | parts),
-    )
+    return RecordStore(engine=engine, chunks=chunks, **(defaults | parts))
+
+
+def buckets_with_siblings(engine: Engine, committer: GroupCommitter) -> BucketTable:
+    """Return a table in which `BUCKET_ID` is a bucket that keeps siblings."""
+    bucket = Bucket("bucket", 1, False, BucketProperties(conflicts="siblings"))
+    return BucketTable(engine, committer, by_id={BUCKET_ID: bucket})
+
+
+class DamageHeard:
+    """A watcher of a store. `reports` has the keys of corrupt records, and the kinds counted."""
+
+    def __init__(self, records: RecordStore) -> None:
+        self.reports: list[bytes | str] = []
+        records.damage_watchers[:] = [self]
+
+    def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
+        self.reports.append(key)
+
+    def chunk_corrupt(self, digest: bytes, error: Exception) -> None:
+        self.reports.append(digest)
+
+    def count_corruption(self, kind: str) -> None:
+        self.reports.append(kind)
 
 
 async def sweep_chunks(records: RecordStore) -> int:

@@ -32,6 +32,7 @@ from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
 from dynamo.kernel.peers.key_locks import KeyLocks
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import proposal_rows
@@ -52,10 +53,7 @@ class Acceptor:
 
     records: RecordStore
     view: ClusterView
-    lacks_data: Callable[[bytes, bytes], bool]
-    """Returns True for the bucket id and key of a file of which this node may have lost a record or
-    a vote, or never had one."""
-
+    read_dependencies: ReadDependencies
     promises: Promises = attrs.field(factory=Promises)
     has_forgotten: bool = False
     """True if the stored bound is corrupt. The node then does not vote until it has asked the
@@ -118,7 +116,7 @@ class Acceptor:
         await self.records.wait_until_loaded(*place)
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
-        if self.has_forgotten or self.lacks_data(*place):
+        if self.has_forgotten or self.read_dependencies.lacks_data(*place):
             raise NotReady("This node must first copy data from the other owners of the file.")
 
     async def _cover(self, ballot: int) -> None:
@@ -142,8 +140,8 @@ class Acceptor:
         records, bucket_id, key = self.records, proposal.bucket_id, proposal.key
 
         def job(txn: Transaction, effects: CommitEffects) -> int:
-            if bucket_id in records.deleted_buckets:
-                raise NoSuchBucket(records.deleted_buckets[bucket_id])
+            if bucket_id in records.buckets.gone:
+                raise NoSuchBucket(records.buckets.gone[bucket_id])
             old = proposal_rows.read_proposal(txn, bucket_id, key)
             decided = decided_ballot(load_owned(txn, bucket_id, key))
             if decided >= proposal.ballot:

@@ -6,15 +6,18 @@ no answer does not take effect hours later, and no proposal keeps chunks or tomb
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from itertools import islice
+from random import Random
 
 import attrs
 
 from dynamo.errors import DynamoError
 from dynamo.features.conditions.acceptor import Acceptor
-from dynamo.kernel.model.formats.proposals import Proposal
+from dynamo.features.conditions.writer import ConditionalWriter
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.storage.records import proposal_rows
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
 ROWS = 1000
@@ -24,16 +27,16 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class OldProposals:
+class OldProposals(Task):
     """The background task that ends a proposal if it finds it twice in a row."""
 
+    name = "proposals"
+    idle_s = 10.0
+
     acceptor: Acceptor
-    close: Callable[[Proposal], Awaitable[int]]
-    """Returns a ballot up to which no proposal for the same file is open any more."""
-
-    recover: Callable[[], Awaitable[None]]
-    """Makes this node recover its data and its votes as after a lost disk."""
-
+    writer: ConditionalWriter
+    node_state: NodeState
+    rng: Random
     _seen: set[tuple[bytes, int]] = attrs.field(factory=set)
     """The rows and ballots that the last look found."""
 
@@ -48,7 +51,8 @@ class OldProposals:
         proposal = proposal_rows.read_row(records.engine.view(), self._due.pop())
         try:
             if proposal is not None:
-                decided, place = await self.close(proposal), (proposal.bucket_id, proposal.key)
+                decided = await self.writer.close(proposal)
+                place = proposal.bucket_id, proposal.key
                 await records.submit(
                     lambda txn, effects: proposal_rows.close_proposal(
                         txn, effects, *place, decided
@@ -71,7 +75,7 @@ class OldProposals:
                 "The disk has damaged a vote on a conditional write. This node compares its data "
                 "with the other owners, and votes again after that. If this recurs, check the disk."
             )
-            await self.recover()
+            await self.node_state.start_actor_epoch(random_epoch(self.rng), refill=True)
             await acceptor.drop_damage()
             return
         self._due, self._seen = sorted(row for row, _ in found & self._seen), found

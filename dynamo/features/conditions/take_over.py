@@ -11,7 +11,7 @@ what was not decided yet can no longer be decided with a lost vote.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, NoReturn, TypeVar
 
@@ -31,6 +31,7 @@ from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.conditions.messages import ProposalsReply, TakeOver
 from dynamo.features.conditions.rules.ballots import AHEAD
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.peers.transfer import with_chunks
@@ -49,41 +50,24 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class ProposalTakeOver:
-    """The members whose votes this node has copied for one recovery, or one change of the ring."""
+    """The `MovedState` of conditional writes."""
 
     view: ClusterView
     acceptor: Acceptor
-    copies_of: Callable[[bytes], int]
-    """Returns how many owners a key has, for the id of its bucket."""
-
     clock: IReactorTime
-    wall_ms: Callable[[], int]
-    sources: set[str] = attrs.field(factory=set)
+    agreed_clock: AgreedClock
 
-    def begin_anew(self) -> None:
-        """Forget all sources, also those that are being asked now."""
-        self.sources = set()
-
-    async def take(self, names: Iterable[str]) -> dict[str, DynamoError]:
-        """Copy the votes of those members that are not among the `sources` yet.
-
-        Return the error of each one that failed.
-        """
-        sources, wanted = self.sources, set(names)
-        if wanted <= sources:
-            return {}
-        # Earlier sources are asked again, because they too must promise the new ballot.
-        asked = sorted(wanted | {name for name in sources if self.view.is_healthy(name)})
-        highest, failed = await _ask_each(asked, self._highest_of)
+    async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:
+        """Copy the votes of these members. Return the error of each one that failed."""
+        highest, failed = await _ask_each(members, self._highest_of)
         ballot = max(highest.values(), default=0)
         if ballot > 0:
             # Ballots rise with the time, and one may still be on its way to the sources.
-            ballot = max(ballot, self.wall_ms() << LOGICAL_BITS) + AHEAD
+            ballot = max(ballot, self.agreed_clock.wall_ms() << LOGICAL_BITS) + AHEAD
             await self.acceptor.promise_all(ballot)
             using = [name for name, number in highest.items() if number != NO_BALLOTS]
             failed |= (await _ask_each(using, lambda name: self._copy(name, ballot)))[1]
-        sources.update(name for name in asked if name not in failed)
-        return {name: error for name, error in failed.items() if name not in sources}
+        return failed
 
     async def _highest_of(self, name: str) -> int:
         """Return the highest ballot that a member has promised."""
@@ -113,7 +97,7 @@ class ProposalTakeOver:
             after = reply.last
 
     def _is_owned(self, proposal: Proposal) -> bool:
-        view, copies = self.view, self.copies_of(proposal.bucket_id)
+        view, copies = self.view, self.acceptor.records.merkle_index.copies_of(proposal.bucket_id)
         partition = view.ring.partition(proposal.bucket_id, proposal.key)
         rings = [ring for ring in (view.ring, view.second_ring) if ring is not None]
         return any(view.name in ring.owners(partition, copies) for ring in rings)

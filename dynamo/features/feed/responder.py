@@ -1,8 +1,8 @@
-"""Answers what the readers of feeds ask this member (`dynamo.features.feed.messages`)."""
+"""Keeps this member's logs, and answers what the readers of feeds ask about them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 from functools import partial
 
 import attrs
@@ -17,24 +17,27 @@ from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.storage import logs
 from dynamo.features.feed.storage.files import VERSIONS_MAX, next_files, read_file
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.peers.local import SCAN_BYTES, Handler
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
 
 @attrs.define(eq=False)
 class FeedResponder:
-    """The handlers of requests about this member's logs, and the members that wait for entries."""
+    """The logs of this member. As a `CommitHook` it writes them, and wakes the members that
+    wait."""
 
     view: ClusterView
     records: RecordStore
-    members_awaited: Callable[[bytes, bytes, bool], tuple[str, ...]]
-    """Names the members that may know more of a key (`dynamo.kernel.peers.read_dependencies`)."""
-
+    read_dependencies: ReadDependencies
     hybrid: HybridClock
-    wall_ms: Callable[[], int]
+    clock: AgreedClock
     _order: int = 0
     """The highest order that a look has named."""
 
@@ -50,6 +53,16 @@ class FeedResponder:
         """Return the handler of each request, for
         `dynamo.kernel.peers.local.LocalReplica.handlers`."""
         return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
+
+    def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
+        """Add the changes of a commit to the logs of their buckets."""
+        logs.append_changes(txn, changes, self.clock.peek_ms())
+
+    def after_commit(self, changes: Sequence[RecordChange]) -> None:
+        """Wake the members that wait for a change of these buckets."""
+        if self._waiters:
+            for bucket_id, _, _, _ in changes:
+                self._wake(bucket_id)
 
     async def _read(self, op: FeedRead) -> PeerReply:
         if not self.view.joined:
@@ -68,8 +81,7 @@ class FeedResponder:
             files = next_files(view, op.bucket_id, op.passed, op.scope.prefix, limit)
         if op.waiter and not log.entries:
             self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
-            records.awaited[op.bucket_id] = partial(self._wake, op.bucket_id)
-        now_ms = self.wall_ms()
+        now_ms = self.clock.wall_ms()
         stamp, resolved_ms = self.hybrid.tick(now_ms), self._resolve(now_ms)
         has_more = len(files) >= limit
         return FeedReadReply(
@@ -86,7 +98,7 @@ class FeedResponder:
         return self._resolved_ms
 
     def _begin_log(self, bucket_id: bytes) -> Deferred[int]:
-        now_ms = self.wall_ms()
+        now_ms = self.clock.wall_ms()
         return self.records.submit(
             lambda txn, _: logs.begin_log(txn, bucket_id, now_ms), frees_space=True
         )
@@ -120,7 +132,8 @@ class FeedResponder:
                 copies.append(FileCopy(None))
                 continue
             is_cut = len(records.versions) >= VERSIONS_MAX
-            counts = not is_cut and not self.members_awaited(bucket_id, file, True)
+            awaited = self.read_dependencies.members_awaited(bucket_id, file, True)
+            counts = not is_cut and not awaited
             copies.append(FileCopy(records, counts, changed is not None and file not in changed))
             size += size_of(records.own)
             for _, record in records.versions:

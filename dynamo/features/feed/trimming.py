@@ -1,26 +1,43 @@
-"""Deletes the entries that no reader may ask for any more."""
+"""Decides how long entries and tombstones stay for the readers of feeds."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
+from dynamo.features.feed.rules.copies import is_deleted_since
 from dynamo.features.feed.rules.listening import is_listened, listened_until_ms
 from dynamo.features.feed.storage import logs
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.membership.agreed_clock import AgreedClock
+from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records.record_store import RecordStore
 
+IDLE_MAX_S = 60.0
+"""Longest time in seconds between two looks for entries that are too old."""
+
 
 @attrs.define(eq=False)
-class LogTrimming:
-    """The background task that deletes old entries, and the logs that nobody listens to."""
+class LogTrimming(Task):
+    """The task that deletes old entries and unread logs. It is the feed's `TombstoneKeeper` too."""
+
+    name = "feeds"
 
     records: RecordStore
     buckets: BucketTable
     keep_ms: int
-    wall_ms: Callable[[], int]
+    clock: AgreedClock
+
+    def __attrs_post_init__(self) -> None:
+        self.idle_s = min(IDLE_MAX_S, self.keep_ms / 4000)
+
+    def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
+        """Return True if a reader may still have to learn of a delete from a member that is new."""
+        bucket = self.buckets.by_id.get(bucket_id)
+        if bucket is None or not is_listened(bucket.properties, now_ms):
+            return False
+        return is_deleted_since(key, tombstone, now_ms - self.keep_ms)
 
     async def step(self) -> bool:
         """Delete some rows. Return True if there were any, because then there may be more."""
@@ -30,7 +47,7 @@ class LogTrimming:
         return bool(rows)
 
     def _unwanted(self, view: View) -> list[bytes]:
-        now_ms, rows = self.wall_ms(), list[bytes]()
+        now_ms, rows = self.clock.wall_ms(), list[bytes]()
         for bucket_id in logs.logged_buckets(view):
             if self._has_ended(bucket_id, now_ms):
                 rows += logs.all_rows(view, bucket_id)

@@ -25,6 +25,7 @@ from dynamo.features.lifecycle.rules import (
     is_given_up,
 )
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, versioning_of
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
@@ -34,6 +35,9 @@ from dynamo.log import make_logger
 
 LOOKS_A_DAY = 10
 """Number of times that a bucket is looked through in a day."""
+
+IDLE_MAX_S = 60.0
+"""Longest time in seconds until the idle task checks again if a bucket is due."""
 
 STEP_RECORDS = 256
 """Records that one step looks at."""
@@ -74,8 +78,10 @@ class _Pass:
 
 
 @attrs.define(eq=False)
-class Lifecycle:
+class Lifecycle(Task):
     """The task that applies the lifecycle rules of all buckets."""
+
+    name = "lifecycle"
 
     view: ClusterView
     records: RecordStore
@@ -95,6 +101,9 @@ class Lifecycle:
     """The time of the next look through each bucket, by bucket id."""
 
     _current: _Pass | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self.idle_s = min(IDLE_MAX_S, self.day_ms / 1000 / LOOKS_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:
         """Return how many files and uploads were dealt with. How many are left is not known."""

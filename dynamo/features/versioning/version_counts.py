@@ -10,7 +10,7 @@ true number once, and again whenever the count may have missed something.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import attrs
 import msgspec
@@ -21,6 +21,7 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
 
 PASSED_MAX = 200
 """Records after which a step of the pass ends, at the end of a file."""
@@ -29,10 +30,6 @@ DELETED_MAX = 1000
 """Deleted versions of a file that a change looks past. Beyond that the pass begins anew."""
 
 _ROW = b"versions:"
-_RECORDS = "records"
-
-Decode = Callable[[bytes, bytes], Record]
-"""Returns the record in a row with some bytes, as far as it can be read."""
 
 
 class VersionCount(msgspec.Struct, array_like=True):
@@ -57,23 +54,22 @@ class FileReader:
     """The owned records of the versions of one file."""
 
     view: View
-    decode: Decode
     bucket_id: bytes
     name: bytes
 
     def read(self, version_id: str) -> Record:
         """Return the record of a version."""
         row = row_keys.row(self.bucket_id, record_key(self.name.decode(), version_id).encode())
-        data = self.view.get(_RECORDS, row)
-        return EMPTY if data is None else self.decode(row, data)
+        data = self.view.get(RECORDS, row)
+        return EMPTY if data is None else decode_owned(row, data)
 
     def walk(self) -> Iterator[tuple[str, Record]]:
         """Yield the ids and the records of the versions other than `null`, the newest first."""
         start = record_key(self.name.decode(), "").encode()
-        for key, data in row_keys.walk(self.view, _RECORDS, self.bucket_id, start):
+        for key, data in row_keys.walk(self.view, RECORDS, self.bucket_id, start):
             if not key.startswith(start):
                 return
-            yield key[len(start) :].decode(), self.decode(row_keys.row(self.bucket_id, key), data)
+            yield key[len(start) :].decode(), decode_owned(row_keys.row(self.bucket_id, key), data)
 
 
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
@@ -117,21 +113,21 @@ def note_change(
         count.passed_records += records
         count.passed_hidden += hidden
     if is_new:
-        advance(txn, file.decode, file.bucket_id, count)  # A new bucket needs no further step.
+        advance(txn, file.bucket_id, count)  # A new bucket needs no further step.
     elif records or hidden or count.passed == b"":
         _store(txn, file.bucket_id, count)
 
 
-def advance(txn: Transaction, decode: Decode, bucket_id: bytes, count: VersionCount) -> None:
+def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
     """Do a step of the pass, and store the count."""
     looked = 0
     while count.passed is not None and looked < PASSED_MAX:
-        key, _ = next(row_keys.walk(txn, _RECORDS, bucket_id, count.passed + b"\1"), (None, None))
+        key, _ = next(row_keys.walk(txn, RECORDS, bucket_id, count.passed + b"\1"), (None, None))
         if key is None:
             count.passed, count.hidden = None, count.passed_hidden
             break
         count.passed = key.partition(b"\0")[0]
-        file = FileReader(txn, decode, bucket_id, count.passed)
+        file = FileReader(txn, bucket_id, count.passed)
         newest = [(NULL, file.read(NULL))]
         records = len(newest[0][1].siblings()[:1])
         for version_id, record in file.walk():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -40,7 +40,6 @@ def build_coordinator(
     cluster: ClusterParts,
     replica: ReplicaParts,
     budget: MemoryBudget,
-    is_listened: Callable[[bytes], bool],
 ) -> Coordinator:
     """Return the coordinator. Register with the local replica the requests that peers may send.
 
@@ -63,7 +62,7 @@ def build_coordinator(
         reserver=replica.reserver,
         owners_with_missed_writes=replica.read_dependencies.owners_with_missed_writes,
         doubtful_buckets=storage.buckets.doubtful,
-        is_listened=is_listened,
+        is_listened=partial(_is_listened, seams, storage, cluster),
         older=cluster.older,
         **timing,
     )
@@ -89,6 +88,13 @@ def defaults_of(settings: Settings) -> Defaults:
     """Return the quorum parameters for requests and buckets that have none of their own."""
     rep, timeout = settings.replication, settings.limits.request_timeout
     return Defaults(n=rep.n, r=rep.r, w=rep.w, quorum=rep.quorum, timeout=timeout)
+
+
+def _is_listened(
+    seams: Seams, storage: StorageParts, cluster: ClusterParts, bucket_id: bytes
+) -> bool:
+    bucket = storage.buckets.by_id.get(bucket_id)
+    return bucket is not None and seams.is_listened(bucket.properties, cluster.wall_ms())
 
 
 def _bucket_limits(settings: Settings) -> BucketLimits:

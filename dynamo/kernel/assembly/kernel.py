@@ -7,12 +7,11 @@ from collections.abc import Awaitable, Callable
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.listening import within
-from dynamo.kernel.assembly.background_tasks import BackgroundTasks
+from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
-from dynamo.kernel.assembly.coordinator import build_coordinator, defaults_of
+from dynamo.kernel.assembly.coordinator import build_coordinator
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.limits import SharedLimits
-from dynamo.kernel.assembly.parts import NodeParts
 from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.seams import Seams
@@ -48,17 +47,12 @@ class Kernel:
             seams.audit,
             env.spool,
         )
-        self.storage = storage = StorageParts(
-            *given, self._now_ms, self._record_corrupt, self._observe
-        )
+        self.storage = storage = StorageParts(*given, self._observe)
         self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
         self.replica = replica = ReplicaParts(*given, storage, cluster)
-        self.parts = parts = self._collect_parts()
-        self.coordinator = build_coordinator(
-            *given, storage, cluster, replica, self.limits.clients, parts.is_listened
-        )
+        self.coordinator = build_coordinator(*given, storage, cluster, replica, self.limits.clients)
         self.background = BackgroundTasks(
-            parts, env.dice(), cluster.client.filled, self.coordinator
+            settings, env, storage, cluster, replica, self.coordinator.buckets
         )
 
     def start(self) -> None:
@@ -100,47 +94,12 @@ class Kernel:
         cluster.peer_agent.close()
         await storage.disk.stop()
 
-    def _collect_parts(self) -> NodeParts:
-        env, storage, cluster, replica = self.env, self.storage, self.cluster, self.replica
-        return NodeParts(
-            config=self.settings,  # type: ignore[arg-type]
-            defaults=defaults_of(self.settings),
-            reactor=env.reactor,
-            wall_clock=env.wall_clock,
-            agreed_clock=cluster.agreed_clock,
-            random_bytes=env.random_bytes,
-            metrics=env.metrics,
-            admission=replica.admission,
-            records=storage.records,
-            buckets=storage.buckets,
-            node_state=storage.node_state,
-            merkle_index=storage.merkle_index,
-            view=cluster.view,
-            in_flight=storage.records.in_flight,
-            refilling=cluster.refilling,
-            read_dependencies=replica.read_dependencies,
-            tree_responder=replica.tree_responder,
-            tombstone_responder=replica.tombstone_responder,
-            reserver=replica.reserver,
-            acceptor=replica.acceptor,
-            upkeep=replica.upkeep,
-            local=replica.local,
-            ring_changes=cluster.ring_changes,
-            tell=env.journal.tell,
-        )
-
     # The calls from a layer to one that is built after it.
-
-    def _now_ms(self) -> int:
-        return self.cluster.agreed_clock.peek_ms()
 
     def _observe(self, stamp: int) -> None:
         hybrid = self.storage.hybrid
         if stamp > hybrid.last:
             hybrid.observe(self.cluster.wall_ms(), stamp)
-
-    def _record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
-        self.replica.upkeep.corruption_repair.record_corrupt(bucket_id, key)
 
     def _trust_anew(self) -> None:
         """Have all members prove themselves again, because others may be trusted now."""

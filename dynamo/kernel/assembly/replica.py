@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.assembly.upkeep import build_upkeep
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.peers.earlier_writes import EarlierWrites
 from dynamo.kernel.peers.local import LocalReplica
@@ -37,7 +35,6 @@ class ReplicaParts:
         """Limits background work while clients wait."""
         exchanges = ExchangeHistory()
         new_owners = NewOwners(view, buckets, storage.merkle_index, exchanges)
-        buckets.on_copies_changed = new_owners.copies_changed
         self.read_dependencies = ReadDependencies(
             view, storage.merkle_index, storage.node_state, cluster.refilling, new_owners
         )
@@ -51,16 +48,6 @@ class ReplicaParts:
             exchanges=exchanges,
             earlier_writes=EarlierWrites(view, records, env.reactor),
         )
-        self.upkeep = build_upkeep(
-            settings,
-            view,
-            records,
-            buckets,
-            env.reactor,
-            env.metrics,
-            records.in_flight,
-            env.journal.tell,
-        )
         self.reserver = DotReserver(records, self._actor)
         self.local = LocalReplica(
             settings.node.name,
@@ -71,8 +58,6 @@ class ReplicaParts:
             read_dependencies=self.read_dependencies,
             tree_responder=self.tree_responder,
             reserver=self.reserver,
-            on_chunk_unreadable=self.upkeep.corruption_repair.chunk_corrupt,
-            on_chunk_written=self.upkeep.scrub.chunk_written,
             last_stamp=lambda: storage.hybrid.last,
         )
         self.tombstone_responder = TombstoneResponder(
@@ -82,12 +67,10 @@ class ReplicaParts:
             cluster.wall_ms,
             records.in_flight,
         )
-        self.acceptor = Acceptor(records, view, self.read_dependencies.lacks_data)
         for responder in (
             self.tombstone_responder,
             view.layouts,
             self.tree_responder,
-            self.acceptor,
         ):
             self.local.handlers.update(responder.handlers())
 

@@ -12,6 +12,7 @@ from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
 
 
@@ -30,3 +31,7 @@ class Seams:
 
     coordinator: Callable[[Replicas], CoordinatorSeams] = lambda replicas: CoordinatorSeams()
     """Builds the features that take part in reads and writes, on the kernel's `Replicas`."""
+
+    is_listened: Callable[[BucketProperties, int], bool] = lambda properties, now_ms: False
+    """Return True if each delete in a bucket needs an id and a stamp, because somebody follows its
+    changes (`dynamo.features.feed.rules.listening.is_listened`)."""

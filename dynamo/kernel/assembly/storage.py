@@ -12,8 +12,6 @@ from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.directory.identity import check_directory
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.records.hints import HintStore
-from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
@@ -23,8 +21,7 @@ from dynamo.kernel.storage.state.node_state import NodeState
 class StorageParts:
     """The disk, the records and buckets on it, and what the node remembers of itself.
 
-    `now_ms()` returns the time that the members agree on. `request_repair(bucket_id, key)` asks for
-    a corrupt record to be fetched from the other owners.
+    `observe(stamp)` tells the hybrid clock of a version from another node.
     """
 
     def __init__(
@@ -32,8 +29,6 @@ class StorageParts:
         settings: Settings,
         env: Environment,
         seams: Seams,
-        now_ms: Callable[[], int],
-        request_repair: Callable[[bytes, bytes], None],
         observe: Callable[[int], None],
     ) -> None:
         self.disk = disk = env.open_disk()
@@ -59,18 +54,10 @@ class StorageParts:
             engine=self.engine,
             committer=self.committer,
             chunks=self.chunks,
-            run_between_commits=disk.run,
             preloader=disk.preloader,
-            observe=observe,
-            hints=HintStore(self.engine.view()),
-            key_index=KeyIndex(self.engine.view()),
+            buckets=self.buckets,
             merkle_index=self.merkle_index,
-            deleted_buckets=self.buckets.gone,
-            may_keep_latest=self.buckets.may_keep_latest,
-            request_repair=request_repair,
-            count_corruption=env.metrics.corruption_found,
-            now_ms=now_ms,
+            observe=observe,
         )
-        self.records.seen.load(self.engine.view())
         self.records.resume()
         check_directory(settings, self.node_state, self.layout_store)

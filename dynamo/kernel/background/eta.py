@@ -1,9 +1,9 @@
 """Predict when a task will end that pauses between its steps.
 
 Pauses become longer when clients are busy, so the elapsed time says little about the remaining
-time. The time spent in steps is much more stable. So there are two predictions. `Forecast` tells
-how many seconds of steps are left. `seconds_until` tells how long these take, given the share of
-time that the task gets.
+time. The time spent in steps is much more stable. So there are two predictions. `WorkEstimate`
+tells how many seconds of steps are left. `seconds_until` tells how long these take, given the share
+of time that the task gets.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ WINDOW_S = 20.0
 """Seconds of steps from which the cost of a unit is taken."""
 
 
-class Forecast:
+class WorkEstimate:
     """A prediction of the remaining work from the work so far.
 
     All times are seconds spent in steps.
@@ -24,7 +24,7 @@ class Forecast:
 
     def __init__(self, done: int = 0) -> None:
         self._worked = 0.0
-        self._marks = deque([(0.0, done)])
+        self._samples = deque([(0.0, done)])
 
     def add_step(self, took: float, done: int) -> None:
         """Note a step of `took` seconds, after which `done` units are done.
@@ -32,13 +32,13 @@ class Forecast:
         If `done` is lower than before, the work has started again.
         """
         self._worked += max(0.0, took)
-        marks = self._marks
-        if done < marks[-1][1]:
-            marks.clear()
-        if not marks or done > marks[-1][1]:
-            marks.append((self._worked, done))
-        while len(marks) > 2 and marks[1][0] <= self._worked - WINDOW_S:
-            marks.popleft()
+        samples = self._samples
+        if done < samples[-1][1]:
+            samples.clear()
+        if not samples or done > samples[-1][1]:
+            samples.append((self._worked, done))
+        while len(samples) > 2 and samples[1][0] <= self._worked - WINDOW_S:
+            samples.popleft()
 
     def left(self, units: int, running: float = 0.0) -> float | None:
         """Return how many seconds of steps the remaining `units` need.
@@ -50,7 +50,7 @@ class Forecast:
         Units may be finished in groups. So the time spent since the last group counts towards the
         next one. If it is more than the next units should take, the same time again is expected.
         """
-        (first, had), (last, has) = self._marks[0], self._marks[-1]
+        (first, had), (last, has) = self._samples[0], self._samples[-1]
         if not units:
             return 0.0
         if has == had:

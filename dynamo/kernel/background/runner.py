@@ -16,9 +16,8 @@ load. An operator can also hurry a task. It then makes no pauses until its work 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
 from math import inf
-from typing import Any, Literal
+from typing import Literal, Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -28,7 +27,9 @@ from twisted.python.failure import Failure
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
 from dynamo.kernel.background.admission import AdmissionControl, RateMeter, guaranteed_share
-from dynamo.kernel.background.eta import Forecast, seconds_until
+from dynamo.kernel.background.eta import WorkEstimate, seconds_until
+from dynamo.kernel.background.task import Task, WakeUp
+from dynamo.kernel.interfaces import Liveness
 from dynamo.log import make_logger
 from dynamo.runtime.stalls import running, timed
 
@@ -44,37 +45,12 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class Task:
-    """A kind of background work, and its state in the runner."""
+class TaskRun:
+    """The state of a task in the runner."""
 
-    name: str
-    step: Callable[[], Coroutine[Any, Any, bool]]
-    """Do a bounded piece of work. Return True if there is more to do now."""
-
-    idle_s: float
-    """Most seconds after which an idle task is stepped although nothing woke it."""
-
-    busy_s: float = 0.0
-    """The shortest pause between two steps, in seconds."""
-
-    weight: float = 1.0
-    """The task's part of the share of all busy tasks, relative to their weights."""
-
-    progress: Callable[[], tuple[int, int | None]] | None = None
-    """Return how much was done since the process started, and how much is left (None if unknown).
-    Each task has its own unit. Without this function, steps are counted."""
-
-    granted: Callable[[], float] = lambda: 1.0
-    """Return the share of time, from 0 to 1, that the peers of this task allow."""
-
-    is_restoring: Callable[[], bool] = lambda: False
-    """Return True while the cluster lacks copies or capacity that this task restores. The task has
-    a guaranteed share for as long."""
-
-    due: Callable[[], int] | None = None
-    """Return how much of the work that is left can be done now. Without this function, all of it
-    can."""
-
+    task: Task
+    rate: RateMeter
+    eta: WorkEstimate
     restoring_since: float | None = None
     hurried: bool = False
     """An operator wants this task done without pauses."""
@@ -102,12 +78,9 @@ class Task:
     not_before: float = 0.0
     """Time when the pause ends that the last step cost."""
 
-    rate: RateMeter | None = None
-    forecast: Forecast = attrs.field(factory=Forecast)
-
     def counts(self) -> tuple[int, int | None]:
         """Return how much is done, and how much is left (None if unknown)."""
-        return (self.steps, None) if self.progress is None else self.progress()
+        return self.task.progress() or (self.steps, None)
 
     @property
     def state(self) -> State:
@@ -153,108 +126,134 @@ class ThrottleStatus:
     """The limit for that percentile, in seconds. Above it the share shrinks."""
 
 
-class Runner:
-    """The supervisor of all background tasks.
+class NodeCondition(Protocol):
+    """The state of the node that decides when its tasks may run.
 
-    `clock` is the reactor. `admission` is told how long clients wait. Without it no task makes
-    pauses for them. `crowded()` returns True if a queue of this node holds more than it can send at
-    once.
+    Implemented by `dynamo.kernel.assembly.background.BackgroundTasks`.
     """
 
+    def is_member(self) -> bool:
+        """Return True if this node has joined the cluster, and serves."""
+
+    def is_crowded(self) -> bool:
+        """Return True if a queue of this node holds more than it can send at once."""
+
+
+class Runner:
+    """The supervisor of all background tasks. `admission` is told how long clients wait."""
+
     def __init__(
-        self,
-        clock: IReactorTime,
-        admission: AdmissionControl | None = None,
-        crowded: Callable[[], bool] = lambda: False,
+        self, clock: IReactorTime, admission: AdmissionControl, node: NodeCondition
     ) -> None:
         self._clock = clock
-        self._admission = admission or AdmissionControl()
-        self._crowded = crowded
-        self._tasks: dict[str, Task] = {}
+        self._admission = admission
+        self._node = node
+        self._runs: dict[str, TaskRun] = {}
         self._stopping = False
         self._began = clock.seconds()
 
-    def add(self, task: Task) -> None:
-        """Start a task."""
-        self._tasks[task.name] = task
-        done = task.counts()[0]
-        task.rate, task.forecast = RateMeter(self._clock.seconds(), done), Forecast(done)
-        self._later(task, task.busy_s)
+    def add(self, task: Task) -> TaskRun:
+        """Start a task, and return its state."""
+        done, _ = task.progress() or (0, None)
+        run = TaskRun(task, RateMeter(self._clock.seconds(), done), WorkEstimate(done))
+        self._runs[task.name], task.runner = run, self
+        self._later(run, task.busy_s)
+        return run
+
+    def member_changed(self, name: str, liveness: Liveness) -> None:
+        """Tell the tasks that a member has come up or gone down."""
+        if liveness == "alive":
+            for run in self._runs.values():
+                run.task.member_appeared(name)
+        self._wake_all("member_up" if liveness == "alive" else "member_down")
+
+    def ring_changed(self) -> None:
+        """Wake the tasks that move data."""
+        self._wake_all("ring")
+
+    def _wake_all(self, reason: WakeUp) -> None:
+        for name, run in self._runs.items():
+            if reason in run.task.wakes_on:
+                self.wake(name)
 
     def wake(self, name: str) -> None:
         """Step a task as soon as its last pause allows, because there is something to do."""
-        task = self._tasks.get(name)
-        if task is None or self._stopping:
+        run = self._runs.get(name)
+        if run is None or self._stopping:
             return
-        if task.woken and task.timer is not None and task.timer.active():
+        if run.woken and run.timer is not None and run.timer.active():
             return  # It was woken already and is about to be stepped.
-        task.woken = True
-        if task.running is None:
-            self._later(task, self._wait(task))
+        run.woken = True
+        if run.running is None:
+            self._later(run, self._wait(run))
 
     def stop(self) -> None:
         """Start no more steps, and cancel those that are in progress."""
         self._stopping = True
-        for task in self._tasks.values():
-            if task.timer is not None and task.timer.active():
-                task.timer.cancel()
-            if task.running is not None:
-                task.running.cancel()
+        for run in self._runs.values():
+            if run.timer is not None and run.timer.active():
+                run.timer.cancel()
+            if run.running is not None:
+                run.running.cancel()
 
     # For operators.
 
     @property
     def names(self) -> tuple[str, ...]:
         """Return the names of the tasks, in the order in which they were added."""
-        return tuple(self._tasks)
+        return tuple(self._runs)
 
     @property
     def paused(self) -> tuple[str, ...]:
         """Return the names of the tasks that an operator has paused."""
-        return tuple(task.name for task in self._tasks.values() if task.paused)
+        return tuple(run.task.name for run in self._runs.values() if run.paused)
 
     def pause(self, name: str) -> None:
         """Start no more steps of a task until `resume`. A step in progress still ends.
 
         Raises `KeyError` if there is no such task.
         """
-        task = self._tasks[name]
-        task.paused = True
-        if task.timer is not None and task.timer.active():
-            task.timer.cancel()
+        run = self._runs[name]
+        run.paused = True
+        if run.timer is not None and run.timer.active():
+            run.timer.cancel()
 
     def resume(self, name: str) -> None:
         """Go on with a paused task at once. If the task was hurried, it makes pauses again.
 
         Raises `KeyError` if there is no such task.
         """
-        task = self._tasks[name]
-        task.hurried = False
-        if not task.paused:
+        run = self._runs[name]
+        run.hurried = False
+        if not run.paused:
             return
-        task.paused = False
-        if task.running is None and not self._stopping:
-            self._later(task, self._wait(task))
+        run.paused = False
+        if run.running is None and not self._stopping:
+            self._later(run, self._wait(run))
 
     def hurry(self, name: str) -> None:
         """Step a task without pauses until its work is done, or until `resume`.
 
         Raises `KeyError` if there is no such task.
         """
-        task = self._tasks[name]
+        run = self._runs[name]
         self.resume(name)
-        task.hurried, task.not_before = True, 0.0
-        if task.running is None and not self._stopping:
-            self._later(task, 0.0)
+        run.hurried, run.not_before = True, 0.0
+        if run.running is None and not self._stopping:
+            self._later(run, 0.0)
+
+    def is_hurried(self, name: str) -> bool:
+        """Return True if an operator wants a task to end soon."""
+        return self._runs[name].hurried
 
     def status(self, name: str) -> TaskStatus:
         """Return what an operator sees of a task. Raises `KeyError` if there is no such task."""
-        task, now = self._tasks[name], self._clock.seconds()
-        done, left = task.counts()
-        rate = 0.0 if task.rate is None else task.rate.per_second(now)
-        share, end = round(self._guaranteed(task, now), 3), self.seconds_left(name)
+        run, now = self._runs[name], self._clock.seconds()
+        done, left = run.counts()
+        rate = run.rate.per_second(now)
+        share, end = round(self._guaranteed(run, now), 3), self.seconds_left(name)
         return TaskStatus(
-            name, task.state, done, left, round(rate, 3), end, share, hurried=task.hurried
+            name, run.state, done, left, round(rate, 3), end, share, hurried=run.hurried
         )
 
     def seconds_left(self, name: str) -> float | None:
@@ -262,19 +261,19 @@ class Runner:
 
         None if that is unknown or the task is paused. Raises `KeyError` if there is no such task.
         """
-        task, now = self._tasks[name], self._clock.seconds()
-        left = task.counts()[1] if task.due is None else task.due()
-        if left is None or task.paused:
+        run, now = self._runs[name], self._clock.seconds()
+        left = run.task.due()
+        if left is None or run.paused:
             return None
-        running = now - task.began if task.running is not None else 0.0
-        work = task.forecast.left(left, running)
+        running = now - run.began if run.running is not None else 0.0
+        work = run.eta.left(left, running)
         if work is None:
             return None
-        if task.hurried:
+        if run.hurried:
             return round(work, 1)
-        waited = 0.0 if task.restoring_since is None else now - task.restoring_since
-        share = self._admission.effective_share(now, task.granted()) * self._part(task)
-        tasks = self._restoring(task) if task.is_restoring() else inf
+        waited = 0.0 if run.restoring_since is None else now - run.restoring_since
+        share = self._admission.effective_share(now, run.task.granted_share()) * self._part(run)
+        tasks = self._restoring(run) if run.task.is_restoring() else inf
         return round(seconds_until(work, waited, tasks, share), 1)
 
     def throttle_status(self) -> ThrottleStatus:
@@ -284,111 +283,118 @@ class Runner:
 
     def step_counts(self) -> dict[str, int]:
         """Return the number of steps of each task, including those that failed."""
-        return {task.name: task.steps for task in self._tasks.values()}
+        return {run.task.name: run.steps for run in self._runs.values()}
 
     # Stepping.
 
-    def _later(self, task: Task, seconds: float) -> None:
-        if task.timer is not None and task.timer.active():
-            task.timer.cancel()
-        if not task.paused:
-            task.timer = self._clock.callLater(seconds, self._run, task)
+    def _later(self, run: TaskRun, seconds: float) -> None:
+        if run.timer is not None and run.timer.active():
+            run.timer.cancel()
+        if not run.paused:
+            run.timer = self._clock.callLater(seconds, self._begin, run)
 
-    def _wait(self, task: Task) -> float:
+    def _wait(self, run: TaskRun) -> float:
         """Return how many seconds of its last pause a task still has to wait."""
         # The bound matters if the clock is set back during a pause.
-        return min(max(0.0, task.not_before - self._clock.seconds()), THROTTLE_MAX_S)
+        return min(max(0.0, run.not_before - self._clock.seconds()), THROTTLE_MAX_S)
 
-    def _rest(self, task: Task) -> float:
+    def _rest(self, run: TaskRun) -> float:
         """Return the seconds until the last beat within the pause of an idle task."""
-        if task.idle_s < IDLE_BEAT_S:
-            return task.idle_s
-        past_beat = (self._clock.seconds() - self._began + task.idle_s) % IDLE_BEAT_S
+        if run.task.idle_s < IDLE_BEAT_S:
+            return run.task.idle_s
+        past_beat = (self._clock.seconds() - self._began + run.task.idle_s) % IDLE_BEAT_S
         # A step that ended just before a beat must not be repeated at that beat.
-        return task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else task.idle_s
+        return run.task.idle_s - past_beat if past_beat < IDLE_BEAT_S * 0.9 else run.task.idle_s
 
     @timed
-    def _run(self, task: Task) -> None:
-        task.woken = False
-        running(task.name)  # A turn of the reactor that takes long is then blamed on this task.
-        task.running = Deferred.fromCoroutine(self._step(task))
-        task.running.addCallbacks(
-            self._stepped, self._failed, callbackArgs=(task,), errbackArgs=(task,)
+    def _begin(self, run: TaskRun) -> None:
+        run.woken = False
+        running(run.task.name)  # A turn of the reactor that takes long is then blamed on this task.
+        run.running = Deferred.fromCoroutine(self._step(run))
+        run.running.addCallbacks(
+            self._stepped, self._failed, callbackArgs=(run,), errbackArgs=(run,)
         )
 
-    async def _step(self, task: Task) -> bool:
+    async def _step(self, run: TaskRun) -> bool:
         """Do one step, measure it, and set the pause that it costs."""
-        began = task.began = self._clock.seconds()
+        began = run.began = self._clock.seconds()
         try:
-            more = await task.step()
+            more = self._may_run(run.task) and await run.task.step()
         finally:
-            task.steps += 1
-        now, done = self._clock.seconds(), task.counts()[0]
-        if task.rate is not None:
-            task.rate.add_count(now, done)
-        task.forecast.add_step(now - began if more else 0.0, done)
-        if not task.is_restoring():
-            task.restoring_since = None
-            task.hurried = task.hurried and more
-        elif task.restoring_since is None:
-            task.restoring_since = began
+            run.steps += 1
+        now, done = self._clock.seconds(), run.counts()[0]
+        run.rate.add_count(now, done)
+        run.eta.add_step(now - began if more else 0.0, done)
+        if not run.task.is_restoring():
+            run.restoring_since = None
+            run.hurried = run.hurried and more
+        elif run.restoring_since is None:
+            run.restoring_since = began
         if more:
-            if self._crowded():
+            if self._node.is_crowded():
                 self._admission.queue_overflowed(now)
-            took, part, least = now - began, self._part(task), self._guaranteed(task, now)
-            pause = self._admission.pause(now, took, part, task.granted(), least)
-            task.not_before = now + pause
+            took, part, least = now - began, self._part(run), self._guaranteed(run, now)
+            pause = self._admission.pause(now, took, part, run.task.granted_share(), least)
+            run.not_before = now + pause
         return more
 
-    def _guaranteed(self, task: Task, now: float) -> float:
-        """Return the share of time that a task has however long clients wait, from 0 to 1."""
-        if task.hurried:
-            return 1.0
-        if task.restoring_since is None:
-            return 0.0
-        return guaranteed_share(now - task.restoring_since, self._restoring(task))
+    def _may_run(self, task: Task) -> bool:
+        """Return False if a task has to wait until this node is a member.
 
-    def _restoring(self, task: Task) -> int:
-        """Return how many busy tasks restore copies or capacity, including `task`."""
+        Another node may have taken this one's name while it was away. The others may have forgotten
+        deletes since, so the old files here must not reach them.
+        """
+        return not task.needs_membership or self._node.is_member()
+
+    def _guaranteed(self, run: TaskRun, now: float) -> float:
+        """Return the share of time that a task has however long clients wait, from 0 to 1."""
+        if run.hurried:
+            return 1.0
+        if run.restoring_since is None:
+            return 0.0
+        return guaranteed_share(now - run.restoring_since, self._restoring(run))
+
+    def _restoring(self, run: TaskRun) -> int:
+        """Return how many busy tasks restore copies or capacity, including `run`."""
         return 1 + sum(
             other.restoring_since is not None and other.busy and not other.paused
-            for other in self._tasks.values()
-            if other is not task
+            for other in self._runs.values()
+            if other is not run
         )
 
-    def _part(self, task: Task) -> float:
-        """Return the part of the common share that belongs to `task`, above 0 and up to 1."""
+    def _part(self, run: TaskRun) -> float:
+        """Return the part of the common share that belongs to `run`, above 0 and up to 1."""
         all_busy = sum(
-            other.weight
-            for other in self._tasks.values()
-            if other is task or (other.busy and not other.paused)
+            other.task.weight
+            for other in self._runs.values()
+            if other is run or (other.busy and not other.paused)
         )
-        return task.weight / all_busy
+        return run.task.weight / all_busy
 
-    def _stepped(self, more: bool, task: Task) -> None:
-        task.running, task.faults, task.busy = None, 0, more
+    def _stepped(self, more: bool, run: TaskRun) -> None:
+        run.running, run.faults, run.busy = None, 0, more
         if self._stopping:
             return
         if more:
-            self._later(task, max(task.busy_s, self._wait(task)))
+            self._later(run, max(run.task.busy_s, self._wait(run)))
         else:
-            self._later(task, task.busy_s if task.woken else self._rest(task))
+            self._later(run, run.task.busy_s if run.woken else self._rest(run))
 
-    def _failed(self, failure: Failure, task: Task) -> None:
-        task.running, task.busy, task.woken = None, False, False
+    def _failed(self, failure: Failure, run: TaskRun) -> None:
+        run.running, run.busy, run.woken = None, False, False
         if self._stopping:
             return
-        task.faults += 1
+        run.faults += 1
         if failure.check(DynamoError, CancelledError):
             log.debug(
                 "Background task {task} could not go on and is tried again later: {why}",
-                task=task.name,
+                task=run.task.name,
                 why=failure.getErrorMessage(),
             )
         else:
             log.failure(
                 "Background task {task} failed and is tried again later",
                 failure=failure,
-                task=task.name,
+                task=run.task.name,
             )
-        self._later(task, min(task.idle_s * 2 ** min(task.faults, 6), PAUSE_MAX_S))
+        self._later(run, min(run.task.idle_s * 2 ** min(run.faults, 6), PAUSE_MAX_S))

@@ -48,6 +48,10 @@ class AgreedClock:
             self._compare(now)
         return now + self._offset
 
+    def wall_ms(self) -> int:
+        """Return the milliseconds since the epoch."""
+        return int(self() * 1000)
+
     def peek_ms(self) -> int:
         """Return the time by the last comparison, in milliseconds. Any thread may call this."""
         return int((self.clock.seconds() + self._offset) * 1000)

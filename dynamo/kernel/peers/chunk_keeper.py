@@ -39,7 +39,7 @@ class ChunkKeeper:
     _timer: IDelayedCall | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.records.on_chunks_kept = self._look_later
+        self.records.kept_watchers.append(self._look_later)
 
     def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the handler of each request that other nodes may send."""

@@ -56,8 +56,6 @@ class LocalReplica:
         read_dependencies: ReadDependencies,
         tree_responder: TreeResponder,
         reserver: DotReserver,
-        on_chunk_unreadable: Callable[[bytes, StorageFault], object],
-        on_chunk_written: Callable[[bytes], object],
         last_stamp: Callable[[], int] = lambda: 0,
     ) -> None:
         self.name = name
@@ -68,8 +66,6 @@ class LocalReplica:
         self._read_dependencies = read_dependencies
         self._tree_responder = tree_responder
         self._reserver = reserver
-        self._on_chunk_unreadable = on_chunk_unreadable
-        self._on_chunk_written = on_chunk_written
         self._last_stamp = last_stamp
         self.handlers: dict[type[PeerRequest], Handler] = {
             peer_messages.Read: self._read,
@@ -166,7 +162,6 @@ class LocalReplica:
         return self._chunks.read(digest).addErrback(self._unread, digest)
 
     def write_chunk(self, digest: bytes, data: bytes, upload: bytes = b"") -> Deferred[None]:
-        self._on_chunk_written(digest)
         self._records.free(self._records.uses.add_upload(digest, upload))
         if self._chunks.has(digest):
             # The chunk may be being deleted at this very moment. Write it after that.
@@ -186,7 +181,7 @@ class LocalReplica:
 
     def _unread(self, failure: Failure, digest: bytes) -> Failure:
         if isinstance(failure.value, StorageFault):
-            self._on_chunk_unreadable(digest, failure.value)
+            self._records.request_chunk_repair(digest, failure.value)
         return failure
 
     def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:

@@ -16,7 +16,7 @@ and before it compares what it has to copy for that layout.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import attrs
@@ -34,6 +34,7 @@ from dynamo.errors import (
     StorageFault,
 )
 from dynamo.kernel.background.outcomes import all_outcomes, all_results
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
@@ -43,6 +44,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import key_index, purge
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.purge import Shown
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
@@ -90,11 +92,15 @@ class UnownedPartition:
 
 
 @attrs.define(eq=False)
-class Cleanup:
+class Cleanup(Task):
     """The background task that deletes records of partitions that this node does not own."""
 
+    name = "clearing"
+    idle_s = 5.0
+    wakes_on = ("member_up", "member_down", "ring")
+
     context: RepairContext
-    actor: Callable[[], str]
+    node_state: NodeState
     clock: IReactorTime
     dropped: int = 0
     """Records deleted by this process."""
@@ -153,7 +159,7 @@ class Cleanup:
             await deferLater(self.clock, owed)  # type: ignore[arg-type]
         return True
 
-    def member_appeared(self) -> None:
+    def member_appeared(self, name: str) -> None:
         """Try again at the next step, because a member has come up."""
         self._not_before = 0.0
 
@@ -377,7 +383,9 @@ class Cleanup:
             return 0
         if self.context.view.layout != self._layout:
             raise CleanupStopped("The ring is changing.")
-        dropped = await purge.purge_unowned(self.context.keeper.records, self.actor(), shown)
+        dropped = await purge.purge_unowned(
+            self.context.keeper.records, self.node_state.actor, shown
+        )
         self.dropped += dropped
         return dropped
 

@@ -17,6 +17,7 @@ import itertools
 
 import attrs
 
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.peers.read_dependencies import is_given_up, is_there
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
@@ -47,13 +48,17 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class DiskRecovery:
+class DiskRecovery(Task):
     """The background task that recovers the data of this node's lost disk."""
+
+    name = "refill"
+    wakes_on = ("member_up", "ring")
 
     puller: PartitionPuller
     node_state: NodeState
     """Says whether this node has lost data (`has_all_data` is False then)."""
 
+    idle_s: float
     _expected: object = None
     """The ring and the numbers of copies that the list of pairs was made for."""
 
@@ -64,7 +69,8 @@ class DiskRecovery:
     """Only members that are being removed may still have missing data."""
 
     def __attrs_post_init__(self) -> None:
-        self.node_state.on_refill = self.restart
+        self.node_state.refill_watchers.append(self.restart)
+        self.puller.state.seconds_left = self.seconds_left
 
     async def step(self) -> bool:
         """Copy a bounded piece. Return True if there is more to do now."""
@@ -94,7 +100,10 @@ class DiskRecovery:
         """Return True while this node lacks data that was on its disk."""
         return not self.node_state.has_all_data
 
-    def partitions(self) -> tuple[int, int]:
+    def granted_share(self) -> float:
+        return self.puller.granted_share()
+
+    def progress(self) -> tuple[int, int]:
         """Return how many partitions are complete again, and how many are left."""
         state = self.puller.state
         return (state.complete_partitions, state.partitions_left) if self.is_restoring() else (0, 0)

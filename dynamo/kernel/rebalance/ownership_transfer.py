@@ -18,12 +18,14 @@ one, because that member may have sent writes to the present owners only.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import attrs
 
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.interfaces import RingChangeControl
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.kernel.ring.layout.data_requirements import Moving, PullRequirements, pull_requirements
@@ -45,17 +47,19 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class OwnershipTransfer:
+class OwnershipTransfer(Task):
     """The background task that prepares this node for the pending ring."""
+
+    name = "transfer"
+    idle_s = 1.0
+    wakes_on = ("member_up", "member_down", "ring")
 
     puller: PartitionPuller
     hint_transfer: HintTransfer
     changing: RingChangeControl
     """Knows which layout each member uses, and tells them when this node is ready."""
 
-    missing_from_leavers: Callable[[], tuple[str, ...]] = tuple
-    """Returns the members that leave the ring and may have data that this node lacks for another
-    reason than the change (`dynamo.kernel.peers.read_dependencies`)."""
+    read_dependencies: ReadDependencies
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
@@ -83,6 +87,9 @@ class OwnershipTransfer:
     _why: str = ""
     _told_at: float = NEVER
     """Time when the log is to say what is missing."""
+
+    def __attrs_post_init__(self) -> None:
+        self.puller.state.seconds_left = self.seconds_left
 
     async def step(self) -> bool:
         """Copy a bounded piece. Return True if there is more to do now."""
@@ -131,12 +138,15 @@ class OwnershipTransfer:
         """Return True while the change of the ring waits for this node."""
         return self._layout is not NONE and self._done != self._layout.version
 
-    def partitions(self) -> tuple[int, int]:
+    def granted_share(self) -> float:
+        return self.puller.granted_share()
+
+    def progress(self) -> tuple[int, int]:
         """Return how many partitions were copied for this change, and how many are left."""
         state = self.puller.state
         return (state.complete_partitions, state.partitions_left) if self._needs.pairs else (0, 0)
 
-    def progress(self, now: float) -> Progress | None:
+    def copy_progress(self, now: float) -> Progress | None:
         """Return how far the copying is, or None if this node gains no partition."""
         return self.puller.state.progress(now) if self._needs.pairs else None
 
@@ -246,7 +256,7 @@ class OwnershipTransfer:
                 return NO_ROOM
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
             return f"Not all data of {_listed(peers)} is copied yet. This node asks again soon."
-        leavers = self.missing_from_leavers()
+        leavers = self.read_dependencies.missing_from_leavers()
         if leavers:
             return (
                 f"This node must first copy what {_listed(leavers)} has, before it leaves. If it "

@@ -4,7 +4,7 @@ This serves two tasks: `OwnershipTransfer` before the ring changes, and `DiskRec
 was lost. The work is a list of pairs, each of a partition and a member that holds it
 (`dynamo.kernel.ring.recovery`).
 
-A member first hands over its votes on conditional writes (`dynamo.features.conditions.take_over`).
+A member first hands over what features keep beside the records (`MovedState`), such as its votes.
 A round then takes some partitions and compares the Merkle tree of each with that of one member. One
 request carries many roots. What differs is pulled: the keys, then their records in batches, then
 missing chunks. After one pass through the differences the pair is complete. Later writes need no
@@ -26,7 +26,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, PeerBroke, StorageFull
-from dynamo.features.conditions.take_over import ProposalTakeOver
+from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.peers.transfer import fetch_chunk, other_members
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
@@ -83,7 +83,7 @@ class PartitionPuller:
     context: RepairContext
     state: RecoveryProgress
     clock: IReactorTime
-    take_over: ProposalTakeOver
+    sources: StateSources
     moves: bool = False
     """True if the ring changes, and False if this node lost its disk.
 
@@ -172,7 +172,7 @@ class PartitionPuller:
     def begin_anew(self) -> None:
         """Forget which pairs are complete, so that all are compared again."""
         self.state.begin_anew()
-        self.take_over.begin_anew()
+        self.sources.begin_anew()
         self._queue.clear()
         self._underway = []
         self._unready.clear()
@@ -253,9 +253,9 @@ class PartitionPuller:
     async def _compare(self) -> bool:
         """Begin a round. Return True if any member answered."""
         wanted = self._assign()
-        for peer, error in (await self.take_over.take(peer for peer, _ in wanted)).items():
+        for peer, error in (await self.sources.take(peer for peer, _ in wanted)).items():
             self._hold(peer, error)
-        assigned = sorted(each for each in wanted.items() if each[0][0] in self.take_over.sources)
+        assigned = sorted(each for each in wanted.items() if each[0][0] in self.sources.copied)
         outcomes: list[tuple[bool, Any]] = await DeferredList(
             [
                 Deferred.fromCoroutine(self._roots(peer, copies, partitions))
@@ -286,7 +286,7 @@ class PartitionPuller:
             partitions
         ):
             raise PeerBroke(peer, "did not answer with one root for each partition")
-        if peer not in self.take_over.sources:
+        if peer not in self.sources.copied:
             return  # The work began anew meanwhile.
         for partition, theirs in zip(partitions, reply.roots, strict=True):
             here = keeper.merkle_index.root(copies, partition)

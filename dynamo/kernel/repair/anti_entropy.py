@@ -15,15 +15,19 @@ records. It waits for one more interval at most.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from random import Random
 from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, PeerBroke
+from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.background.outcomes import all_results
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.peers.new_owners import NewOwners
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
@@ -67,17 +71,23 @@ class PeerSchedule:
 
 
 @attrs.define(eq=False)
-class AntiEntropy:
+class AntiEntropy(Task):
     """The background task that compares this node's partitions with their other owners."""
+
+    name = "antientropy"
+    wakes_on = ("member_up",)
 
     context: RepairContext
     interval: float
     """Seconds between two rounds with the same peer."""
 
-    seconds: Callable[[], float]
-    """Return monotonic seconds."""
-
+    idle_s: float
+    clock: IReactorTime
     rng: Random
+    new_owners: NewOwners
+    sources: StateSources
+    """Used when a bucket gets more copies, because this node may own more files then."""
+
     _rounds: dict[str, PeerSchedule] = attrs.field(factory=dict)
     _found: deque[PartitionSync] = attrs.field(factory=deque)
     """The partitions that differ."""
@@ -91,6 +101,9 @@ class AntiEntropy:
     _written: int = -1
     """The number of commits at the last look, which tells whether anything was written since."""
 
+    def __attrs_post_init__(self) -> None:
+        self.context.keeper.buckets.copies_watchers.append(self._copies_changed)
+
     @property
     def counters(self) -> RepairCounters:
         """Return what was done since the node started."""
@@ -103,7 +116,22 @@ class AntiEntropy:
 
     async def step(self) -> bool:
         """Repair some differences, or compare one batch. Return True if there may be more to do."""
-        now = self.seconds()
+        buckets = self.context.keeper.buckets
+        has_state = not buckets.spreading or await self._take_state()
+        if await self._repair_or_compare():
+            return True
+        if buckets.spreading and has_state:
+            await self.new_owners.settle()
+        return False
+
+    async def _take_state(self) -> bool:
+        """Copy the `MovedState` of all members that are up. Return False if one has failed."""
+        view = self.context.view
+        others = [m.name for m in view.ring.members if m.name != view.name]
+        return not await self.sources.take(filter(view.is_healthy, others))
+
+    async def _repair_or_compare(self) -> bool:
+        now = self.clock.seconds()
         self._look_at_ring(now)
         if not self.context.keeper.merkle_index.is_complete:
             return False
@@ -122,12 +150,15 @@ class AntiEntropy:
         """Begin a round with a member at the next step, because it has come up."""
         known = self._rounds.get(peer)
         if known is not None:
-            known.due, known.held_until = min(known.due, self.seconds()), 0.0
+            known.due, known.held_until = min(known.due, self.clock.seconds()), 0.0
 
-    def compare_soon(self) -> None:
-        """Begin a round with every member at the next steps."""
+    def _copies_changed(self, bucket_id: bytes) -> None:
+        """Bring the files of a bucket to its new owners, without waiting for the next round."""
+        self.new_owners.copies_changed(bucket_id)
+        self.sources.begin_anew()
         for peer in self._rounds:
             self.member_appeared(peer)
+        self.wake()
 
     # Which peer is next.
 

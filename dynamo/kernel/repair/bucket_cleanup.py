@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import deque
 from typing import NamedTuple
 
 import attrs
 
 from dynamo.errors import DynamoError
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCKS_MS
-from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.purge import forget_bucket
@@ -31,7 +31,7 @@ class DeletedBucket(NamedTuple):
 
 
 @attrs.define(eq=False)
-class BucketCleanup:
+class BucketCleanup(Task):
     """The task that deletes the records and chunks of deleted buckets, some hundred keys a step.
 
     A bucket that is made again under its old name gets a new generation, with a bucket id of its
@@ -40,16 +40,15 @@ class BucketCleanup:
     generation waits, and others go first.
     """
 
+    name = "reaper"
+    idle_s = 2.0
+
     records: RecordStore
     buckets: BucketTable
     isolated: IsolatedFiles
-    in_flight: WorkInFlight
     freed: int = 0
     _seen: dict[str, int] = attrs.field(factory=dict)
     """By bucket name, the last generation that was put into `_waiting`."""
-
-    _freed_of: Counter[str] = attrs.field(factory=Counter)
-    """The number of generations that were freed, by bucket name."""
 
     _waiting: deque[DeletedBucket] = attrs.field(factory=deque)
     _searched: bytes | None = b""
@@ -63,16 +62,11 @@ class BucketCleanup:
         """Return how many generations of buckets were cleaned up, and how many are left."""
         return self.freed, len(self._waiting)
 
-    def expects_files(self, bucket_id: bytes) -> bool:
-        """Return True if an earlier generation of this bucket may still have files for it here."""
-        bucket = self.buckets.by_id.get(bucket_id)
-        return bucket is not None and self._freed_of[bucket.name] < bucket.generations_gone
-
     async def step(self) -> bool:
         """Delete some keys. Return True if there may be more."""
         if not self._waiting:
             self._find_deleted()
-        if not self._waiting or not self.in_flight.has_passed(self._waiting[0].moment):
+        if not self._waiting or not self.records.in_flight.has_passed(self._waiting[0].moment):
             return False
         gone = self._waiting[0]
         if self._searched is not None:
@@ -83,13 +77,13 @@ class BucketCleanup:
         if not await forget_bucket(self.records, gone.bucket_id, since=since, others=others):
             self._waiting.popleft()
             self._searched, self._put_off = b"", 0
-            self._freed_of[gone.name] += 1
+            self.buckets.freed[gone.name] += 1
             self.freed += 1
         return True
 
     async def _search(self, gone: DeletedBucket) -> bool:
         """Bring some files to the present bucket. Return True if there is more to do now."""
-        since = self.in_flight.enter()
+        since = self.records.in_flight.enter()
         try:
             self._searched = await self.isolated.save_some(gone.bucket_id, self._searched or b"")
             return True
@@ -101,7 +95,7 @@ class BucketCleanup:
                 why=error,
             )
         finally:
-            self.in_flight.leave(since)
+            self.records.in_flight.leave(since)
         self._waiting.rotate(-1)
         self._searched, self._put_off = b"", self._put_off + 1
         if self._put_off < len(self._waiting):
@@ -114,7 +108,7 @@ class BucketCleanup:
         for name, bucket in self.buckets.states.items():
             gone = 0 if bucket.is_entry else bucket.generations_gone
             for generation in range(self._seen.get(name, 0) + 1, gone + 1):
-                moment = moment or self.in_flight.mark_moment()
+                moment = moment or self.records.in_flight.mark_moment()
                 old = DeletedBucket(name, Bucket(name, generation).bucket_id, moment)
                 self._waiting.append(old)
             self._seen[name] = max(gone, self._seen.get(name, 0))

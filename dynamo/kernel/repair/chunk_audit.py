@@ -66,7 +66,7 @@ class ChunkAudit:
             view = self.repair.view
             if self._next == 256 and (self._not_fetched or self._missing):
                 is_alone = not other_members(view, view.name)
-                self._unnamed = [(each, b"") for each in self.repair.buckets.by_id if is_alone]
+                self._unnamed = [(each, b"") for each in self.records.buckets.by_id if is_alone]
         elif self._unnamed and self._named < NAMED_MAX:
             await self._name_files()
         else:
@@ -90,7 +90,7 @@ class ChunkAudit:
         read = partial(_incomplete, self.records, bucket_id, start)
         keys, following = await self.records.preloader.call(read)
         self._unnamed[-1:] = [(bucket_id, following)] if following else []
-        bucket = self.repair.buckets.by_id.get(bucket_id)
+        bucket = self.records.buckets.by_id.get(bucket_id)
         for key in keys if bucket is not None else ():
             assert bucket is not None
             self._named += 1

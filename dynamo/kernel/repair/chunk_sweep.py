@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.errors import Corrupt, DynamoError
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.log import make_logger
@@ -13,7 +14,7 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class ChunkSweep:
+class ChunkSweep(Task):
     """The task that looks at all chunk files once after a start.
 
     It counts their bytes, and deletes those that no record refers to. Chunks that uploads have
@@ -21,6 +22,10 @@ class ChunkSweep:
     first chunk is deleted, because a row may have got lost, and also if a record was corrupt. If
     the chunks are `is_doubted`, none is deleted.
     """
+
+    name = "sweep"
+    idle_s = 3600.0  # Once idle, it has ended for good.
+    needs_membership = False
 
     records: RecordStore
     removed: int = 0

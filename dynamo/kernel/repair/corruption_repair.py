@@ -19,8 +19,8 @@ corrupt until a client overwrites or deletes it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Literal
+from collections.abc import Coroutine, Sequence
+from typing import Any
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
@@ -28,15 +28,16 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, StorageFault
 from dynamo.kernel.background.outcomes import all_results
-from dynamo.kernel.events import Tell, copies_repaired, tell_nobody
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.events import Tell, copies_repaired
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.peers.read_dependencies import is_given_up
 from dynamo.kernel.peers.transfer import fetch_chunk, other_members, send_missing_chunks
-from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import ReadTally, majority
-from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.records import chunk_references
+from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
@@ -58,26 +59,20 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class CorruptionRepair:
+class CorruptionRepair(Task):
     """The background task that repairs this node's corrupt records and chunks."""
 
+    name = "mending"
+    idle_s, busy_s = 5.0, 0.0
+    wakes_on = ("member_up",)
+    needs_membership = False
+
     view: ClusterView
-    recovery: RowRepair
-    chunks: Chunks
-    buckets: BucketTable
+    records: RecordStore
     clock: IReactorTime
-    n: int
-    w: int | Literal["quorum"] = "quorum"
-    """The cluster's defaults for buckets that have no `n` and `w` of their own."""
-
-    corrupt: Callable[[str], object] = lambda kind: None
-    """Called with the kind of each thing found corrupt, for metrics."""
-
-    wake: Callable[[], object] = lambda: None
-    """Make the runner call `step` soon."""
-
-    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
-    tell: Tell = tell_nobody
+    defaults: Defaults
+    metrics: Metrics
+    tell: Tell
     repaired: int = 0
     _busy_since: float | None = None
     """Time since which anything has been waiting for its repair, None if nothing is."""
@@ -94,6 +89,16 @@ class CorruptionRepair:
 
     _bad_chunks: dict[bytes, None] = attrs.field(factory=dict)
 
+    _rows: RowRepair = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._rows = RowRepair(self.records)
+        self.records.damage_watchers.append(self)
+
+    def count_corruption(self, kind: str) -> None:
+        """Count one thing that was found corrupt."""
+        self.metrics.corruption_found(kind)
+
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
         """Remember a record that could not be read, so that the next steps repair it."""
         item = (bucket_id, key)
@@ -108,8 +113,8 @@ class CorruptionRepair:
         """Remember a chunk that is corrupt or missing, so that the next steps fetch it."""
         if isinstance(error, Corrupt):
             log.error("A chunk is corrupt and is fetched from another node: {why}", why=error)
-            self.corrupt("chunk")
-        elif not chunk_references.references(self.recovery.records.engine.view(), digest):
+            self.count_corruption("chunk")
+        elif not chunk_references.references(self.records.engine.view(), digest):
             return  # No record of this node needs it.
         if digest not in self._bad_chunks and len(self._bad_chunks) < WAITING_MAX:
             self._bad_chunks[digest] = None
@@ -141,6 +146,9 @@ class CorruptionRepair:
         """Return how many records and chunks were repaired, and how many wait for it."""
         return self.repaired, len(self._bad_records) + len(self._bad_chunks)
 
+    def is_restoring(self) -> bool:
+        return bool(self._bad_records or self._bad_chunks)
+
     @property
     def unrecoverable_count(self) -> int:
         """Return the number of records that were lately found to be corrupt on all their owners."""
@@ -158,32 +166,31 @@ class CorruptionRepair:
 
     async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
         """Try to repair a record. Return True if there is nothing left to do for it."""
-        since = self.in_flight.enter()
+        since = self.records.in_flight.enter()
         try:
             is_done = await self._mend_held(bucket_id, key)
         finally:
-            self.in_flight.leave(since)
+            self.records.in_flight.leave(since)
         if is_done:
             self._mutual_since.pop((bucket_id, key), None)
         return is_done
 
     def _targets_of(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
-        records = self.recovery.records
-        return records.hints.targets_of(records.engine.view(), bucket_id, key)
+        return self.records.hints.targets_of(self.records.engine.view(), bucket_id, key)
 
     async def _mend_held(self, bucket_id: bytes, key: bytes) -> bool:
         """Ask the other owners of a key, and store what they know once enough have answered."""
-        bucket = self.buckets.by_id.get(bucket_id)
-        if bucket is None or not await self.recovery.set_aside(bucket_id, key):
+        bucket = self.records.buckets.by_id.get(bucket_id)
+        if bucket is None or not await self._rows.set_aside(bucket_id, key):
             return True
         ranking = self.view.ring.ranking(self.view.ring.partition(bucket_id, key))
-        owners = ranking[: bucket.properties.n or self.n]
+        owners = ranking[: bucket.properties.n or self.defaults.n]
         asked = [name for name in owners if name != self.view.name]
         if len(asked) == len(owners):
             # This node is a fallback. The owners that it has hints for have missed its writes.
             missed = self._targets_of(bucket_id, key)
             asked = [name for name in asked if name not in missed] or asked
-        w = bucket.properties.w or self.w
+        w = bucket.properties.w or self.defaults.w
         needed = majority(len(owners)) if w == "quorum" else min(w, len(owners))
         # This node and `needed - 1` of the others have acknowledged a write, so one of these has to
         # answer.
@@ -228,7 +235,7 @@ class CorruptionRepair:
 
     async def _give_up(self, bucket_id: bytes, key: bytes) -> None:
         """Let clients overwrite the record, and do not ask its owners again for a while."""
-        await self.recovery.leave_to_clients(bucket_id, key)
+        await self._rows.leave_to_clients(bucket_id, key)
         if len(self._given_up) >= WAITING_MAX:
             self._given_up.pop(next(iter(self._given_up)))
         self._given_up[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
@@ -240,7 +247,7 @@ class CorruptionRepair:
 
         Return the members whose own copy is corrupt.
         """
-        lost, me, hints = [], self.view.name, self.recovery.records.hints.counts
+        lost, me, hints = [], self.view.name, self.records.hints.counts
         read = peer_messages.Read(bucket_id, key, True)
         for _ in range(2):
             replies = await _all([self._read(name, read) for name in names])
@@ -275,27 +282,27 @@ class CorruptionRepair:
         """Repair the record with the merge of all answers. Fetch chunks that are missing here."""
         record = tally.merged(latest)
         try:
-            await self.recovery.mend(bucket_id, key, record, latest=latest)
+            await self._rows.mend(bucket_id, key, record, latest=latest)
         except MissingChunks as error:
             holders = other_members(self.view, self.view.name)
             here = self.view.replica(self.view.name)
             await send_missing_chunks(
                 here, error.digests, lambda digest: fetch_chunk(digest, holders)
             )
-            await self.recovery.mend(bucket_id, key, record, latest=latest)
+            await self._rows.mend(bucket_id, key, record, latest=latest)
 
     async def _mend_chunk(self, digest: bytes) -> bool:
         """Try to fetch a chunk. Return True if there is nothing left to do for it."""
-        if not chunk_references.references(self.recovery.records.engine.view(), digest):
+        if not chunk_references.references(self.records.engine.view(), digest):
             return True
         try:
-            await self.chunks.read(digest)
+            await self.records.chunks.read(digest)
             return True
         except StorageFault:
             pass
         try:
             data = await fetch_chunk(digest, other_members(self.view, self.view.name))
-            await self.chunks.write(digest, data)
+            await self.records.chunks.write(digest, data)
         except DynamoError as error:
             log.debug("Chunk {name} could not be fetched yet: {why}", name=digest.hex(), why=error)
             return False

@@ -19,15 +19,16 @@ bucket of the same name are kept (`dynamo.kernel.repair.isolated_files`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.background.outcomes import all_results
-from dynamo.kernel.events import Tell, hints_delivered, tell_nobody
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.events import Tell, hints_delivered
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
@@ -39,11 +40,11 @@ from dynamo.kernel.peers.transfer import (
     other_members,
     send_missing_chunks,
 )
-from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import Hint
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
@@ -84,19 +85,20 @@ def _note_progress(
 
 
 @attrs.define(eq=False)
-class HintedHandoff:
+class HintedHandoff(Task):
     """The background task that delivers the hints which this node holds."""
+
+    name = "handoff"
+    idle_s, busy_s, weight = 1.0, 0.0, 4.0
+    wakes_on = ("member_up", "member_down", "ring")
 
     view: ClusterView
     records: RecordStore
     buckets: BucketTable
     isolated: IsolatedFiles
-    actor: Callable[[], str]
-    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
-    seconds: Callable[[], float] = lambda: 0.0
-    """Returns the present time by a monotonic clock."""
-
-    tell: Tell = tell_nobody
+    node_state: NodeState
+    clock: IReactorTime
+    tell: Tell
     delivered: int = 0
     delivered_at: dict[str, float] = attrs.field(factory=dict)
     """By target, the time when it last received a hint."""
@@ -142,7 +144,10 @@ class HintedHandoff:
         """Return how many hints this process has delivered, and how many are left."""
         return self.delivered, sum(self.records.hints.counts.values())
 
-    def deliverable(self) -> int:
+    def is_restoring(self) -> bool:
+        return self.due() > 0
+
+    def due(self) -> int:
         """Return how many hints can be delivered now, because their target is up."""
         return sum(
             n for target, n in self.records.hints.counts.items() if self._can_deliver_to(target)
@@ -163,11 +168,11 @@ class HintedHandoff:
         return any(progress)
 
     async def _deliver_held(self, target: str) -> bool:
-        since = self.in_flight.enter()
+        since = self.records.in_flight.enter()
         try:
             return await self._deliver(target)
         finally:
-            self.in_flight.leave(since)
+            self.records.in_flight.leave(since)
 
     async def _deliver(self, target: str) -> bool:
         """Deliver one batch to `target`. Return True if there may be more to do now."""
@@ -181,7 +186,7 @@ class HintedHandoff:
         if not found:
             return False
         await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
-        gone, began = self._is_gone(target), self.seconds()
+        gone, began = self._is_gone(target), self.clock.seconds()
         stuck = self._stuck.setdefault(target, {})
         calls, rows, hints, size = [], [], [], 0
         for row, hint in found:
@@ -208,7 +213,7 @@ class HintedHandoff:
             elif result.check(PeerRefused, MissingChunks):
                 self._note_stuck(target, row, hint, result.value)
         if taken:
-            await self.records.drop_hints(target, self.actor(), taken)
+            await self.records.drop_hints(target, self.node_state.actor, taken)
             self.delivered += len(taken)
             self._tell_delivered(target, len(taken), began, gone)
         # If every hint of a full batch was skipped, there may be others after them.
@@ -217,7 +222,7 @@ class HintedHandoff:
     def _tell_delivered(self, target: str, count: int, began: float, gone: bool) -> None:
         """Tell people when a member has received all that it missed. `count` hints were delivered
         since the time `began`."""
-        self.delivered_at[target] = self.seconds()
+        self.delivered_at[target] = self.clock.seconds()
         since, before = self._delivering.pop(target, (began, 0))
         count += before
         if self.records.hints.counts.get(target, 0):
@@ -226,7 +231,7 @@ class HintedHandoff:
             log.info("All hints for {target}, which left the ring, are settled", target=target)
         elif target in self._returned or count >= TOLD_MIN:
             self._returned.discard(target)
-            self.tell(hints_delivered(target, self.view.name, count, self.seconds() - since))
+            self.tell(hints_delivered(target, self.view.name, count, self.clock.seconds() - since))
 
     def _note_stuck(self, target: str, row: bytes, hint: Hint, error: DynamoError) -> None:
         """Remember a hint that cannot be delivered, and log it once.
@@ -255,7 +260,7 @@ class HintedHandoff:
 
     def _has_lacked_long(self, row: bytes) -> bool:
         """Note that chunks for a hint are missing. Return True if they have been for a while."""
-        now = self.seconds()
+        now = self.clock.seconds()
         if row not in self._lacking and len(self._lacking) >= STUCK_MAX:
             return True
         return now - self._lacking.setdefault(row, now) >= LACKING_S

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.features.versioning.counting_task import VersionCounting
-from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.records.merkle_index import MerkleIndex
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 PENDING = 8192
@@ -14,7 +12,7 @@ PENDING = 8192
 
 
 @attrs.define(eq=False)
-class IndexMaintenance:
+class IndexMaintenance(Task):
     """The task that keeps the key index on disk and the Merkle trees in memory up to date.
 
     First it counts all keys into the trees, which takes many steps. The index on disk must not
@@ -22,31 +20,31 @@ class IndexMaintenance:
     writes when many changes wait in memory, or when nothing else is written.
 
     Trees are counted again if a bucket's number of copies changes. When all that is done, the task
-    counts the files of buckets with versioning.
+    does the steps of the store's `FileCounter`.
     """
 
-    merkle_index: MerkleIndex
+    name = "census"
+    busy_s = 0.005
+    needs_membership = False
+
     records: RecordStore
-    buckets: BucketTable
-    _versions: VersionCounting = attrs.field(
-        default=attrs.Factory(lambda self: VersionCounting(self.records, self.buckets), True)
-    )
+    idle_s: float = 1.0
     _flushing: bool = False
     _commits: int = -1
     """The number of commits at the last step. If it has not changed, nothing else is written."""
 
     async def step(self) -> bool:
         """Do a bounded piece of work. Return True if there is more to do now."""
-        records = self.records
+        records, merkle_index = self.records, self.records.merkle_index
         if self._flushing:
             self._flushing = await records.key_index.flush(records.committer)
             self._commits = records.committer.commits
             return self._flushing
-        if not self.merkle_index.has_begun:
-            self.merkle_index.begin(records.key_index.pending)
-        if not self.merkle_index.is_complete:
-            return not await self.merkle_index.count(records.engine, records.preloader.run)
+        if not merkle_index.has_begun:
+            merkle_index.begin(records.key_index.pending)
+        if not merkle_index.is_complete:
+            return not await merkle_index.count(records.engine, records.preloader.run)
         quiet, self._commits = records.committer.commits == self._commits, records.committer.commits
         index = records.key_index
         self._flushing = len(index.pending) >= PENDING or (quiet and index.is_behind)
-        return self._flushing or await self._versions.step()
+        return self._flushing or (records.counter is not None and await records.counter.step())

@@ -19,6 +19,7 @@ from collections.abc import Callable
 
 import attrs
 
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.disk.engine import TouchedPages
 from dynamo.kernel.storage.records.bodies import BODIES, PAGE_BYTES
 from dynamo.kernel.storage.records.record_rows import RECORDS
@@ -54,11 +55,15 @@ def half_of_memory() -> int:
 
 
 @attrs.define(eq=False)
-class IndexRetention:
+class IndexRetention(Task):
     """The background task that keeps the index of this node's records in memory.
 
     `moved` is `pages_moved`, except in tests. At most `loaded_max` pages are loaded after a start.
     """
+
+    name = "retention"
+    idle_s, busy_s = 1.0, 0.0
+    needs_membership = False
 
     records: RecordStore
     moved: Callable[[], int] = pages_moved

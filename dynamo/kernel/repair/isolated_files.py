@@ -7,13 +7,14 @@ still deleted, it is made again for them.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 import attrs
 
 from dynamo.errors import Corrupt, MissingChunks, PeerRefused
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
@@ -29,11 +30,6 @@ from dynamo.log import make_logger
 KEYS = 256
 """Keys that one call of `save_some` looks at."""
 
-Restore = Callable[[str, Callable[[Bucket], bool]], Awaitable[Bucket]]
-"""Makes a deleted bucket again, if the function still returns True for its latest state. Returns
-the bucket's state
-(`dynamo.kernel.coordinator.buckets.bucket_changes.BucketCoordinator.restore`)."""
-
 log = make_logger()
 
 
@@ -44,9 +40,8 @@ class IsolatedFiles:
     view: ClusterView
     records: RecordStore
     buckets: BucketTable
-    wall_ms: Callable[[], int]
-    """The wall clock, in milliseconds since the epoch."""
-    restore: Restore
+    clock: AgreedClock
+    bucket_changes: BucketCoordinator
 
     async def save(self, bucket_id: bytes, key: bytes, record: Record, *, missed: bool) -> None:
         """Store the part of a whole record that belongs to the present generation on its owners.
@@ -55,10 +50,10 @@ class IsolatedFiles:
         missed the record. Raises `DynamoError` if an owner that is up does not take it, or if the
         bucket has to be made again and too few members answer.
         """
-        present, now_ms = self._present(bucket_id), self.wall_ms()
+        present, now_ms = self._present(bucket_id), self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
         if is_needed(present):
-            present = await self.restore(present.name, is_needed)
+            present = await self.bucket_changes.restore(present.name, is_needed)
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
         new_key, moved = isolated_writes.move(
             bucket_id, key, record, present, now_ms=now_ms, missed=missed

@@ -16,6 +16,7 @@ from functools import partial
 import attrs
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
@@ -47,8 +48,12 @@ RUNS_PACKED = 4
 
 
 @attrs.define(eq=False)
-class Packing:
+class Packing(Task):
     """The background task that packs the records of this node."""
+
+    name = "packing"
+    idle_s = 60.0
+    needs_membership = False
 
     records: RecordStore
     pages_least: int = PAGES_LEAST

@@ -60,7 +60,7 @@ class RepairContext:
 
     view: ClusterView
     keeper: TreeResponder
-    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
+    in_flight: WorkInFlight
     tally: RepairCounters = attrs.field(factory=RepairCounters)
     slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(MENDING_MAX))
 

@@ -16,7 +16,7 @@ the records that the same pass reads.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
@@ -25,6 +25,9 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.storage.disk.preloader import pages_read
 from dynamo.kernel.storage.records import (
@@ -86,25 +89,26 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class Scrubber:
+class Scrubber(Task):
     """The background task that verifies this node's disk."""
 
-    recovery: RowRepair
+    name = "scrub"
+    idle_s, busy_s = 1.0, 0.02
+    needs_membership = False
+
+    records: RecordStore
     corruption_repair: CorruptionRepair
     clock: IReactorTime
+    metrics: Metrics
     bytes_per_second: int
     interval: float
-    verified: Callable[[int], object] = lambda count: None
-    """Called with the number of rows and chunks that were read and found intact."""
-
-    is_hurried: Callable[[], bool] = lambda: False
-    """Returns True if an operator wants the pass to end soon."""
+    """Seconds from the start of one pass to the next."""
 
     orphan_s: float = ORPHAN_S
     passes: int = 0
     """Passes completed by this process."""
 
-    _place: ScrubPosition = START
+    _position: ScrubPosition = START
     _under_way: bool = False
     _due: float = 0.0
     """Time when the next pass may begin."""
@@ -122,28 +126,32 @@ class Scrubber:
     _in_pass: int = 0
     """Bytes read by this process, and in this pass."""
 
-    _orphans: dict[bytes, float] = attrs.field(factory=dict)
-    """Chunks without a reference, and when each was first seen to be one."""
-
     _bad_hints: dict[bytes, list[bytes]] = attrs.field(factory=dict)
     """The rows of corrupt hints, by the part of the row that stands for the key."""
 
-    def load(self) -> None:
-        """Go on where the last process stopped."""
-        self._place = scrub_position(self.recovery.records.engine.view())
+    _repair: RowRepair = attrs.field(init=False)
+    _audit: ChunkAudit = attrs.field(init=False)
 
-    def chunk_written(self, digest: bytes) -> None:
-        """Keep a chunk, because somebody has written it again and a record will refer to it."""
-        self._orphans.pop(digest, None)
+    def __attrs_post_init__(self) -> None:
+        self._repair = RowRepair(self.records)
+        self._audit = ChunkAudit(self.records, self.corruption_repair)
+        self._position = scrub_position(self.records.engine.view())
 
-    def progress(self) -> tuple[int, int]:
+    def bytes_verified(self) -> tuple[int, int]:
         """Return the bytes read by this process, and about how many are left of this pass."""
         if not self._under_way:
             return self._done, 0
-        _, size = self.recovery.records.totals()
+        _, size = self.records.totals()
         return self._done, max(size - self._in_pass, 0)
 
     async def step(self) -> bool:
+        """Do a step of the audit of the chunks if one is due, otherwise a step of the pass."""
+        if not self._audit.is_due:
+            return await self._go_on()
+        await self._audit.step()
+        return True
+
+    async def _go_on(self) -> bool:
         """Verify a piece of the disk. Return True if the next piece may follow at once."""
         now = self.clock.seconds()
         if not self._under_way:
@@ -159,25 +167,25 @@ class Scrubber:
         # Unlike chunks, rows take much processor time. So only rows end a step early.
         held_up = 0
         while self._credit > 0 and held_up < ROWS_BYTES:
-            in_rows = self._place.part not in (CHUNKS, ORPHANS)
+            in_rows = self._position.part not in (CHUNKS, ORPHANS)
             began = self.clock.seconds()
             used = await self._stretch()
             held_up += used if in_rows else 0
             self._credit -= max(used, self._cost_of(self.clock.seconds() - began, rate))
             self._done += used
             self._in_pass += used
-            if self._place == START:
+            if self._position == START:
                 await self._finish()
                 return False
         if now >= self._written_down + WRITE_DOWN_S:
             self._written_down = now
-            await self.recovery.write_down(self._place)
+            await self._repair.write_down(self._position)
         return rate == self.bytes_per_second or self._credit > 0
 
     async def _finish(self) -> None:
         self._under_way = False
         self.passes += 1
-        await self.recovery.write_down(self._place)
+        await self._repair.write_down(self._position)
         log.debug("A scrub pass has verified {bytes} bytes", bytes=self._in_pass)
 
     def _rate(self) -> float:
@@ -186,18 +194,18 @@ class Scrubber:
         is_late = self.clock.seconds() >= self._due - (1 - SPREAD) * self.interval
         if is_late or self.is_hurried():
             return self.bytes_per_second
-        files, size = self.recovery.records.totals()
+        files, size = self.records.totals()
         work = PASS_BYTES + files * FILE_BYTES + size
         return min(self.bytes_per_second, work / (SPREAD * self.interval))
 
     def _cost_of(self, seconds: float, rate: float) -> float:
         """Return how many bytes so much time of the disk counts for."""
-        is_slow = self.recovery.records.preloader.is_needed
+        is_slow = self.records.preloader.is_needed
         return seconds * rate / SLOW_PART if is_slow else 0.0
 
     async def _stretch(self) -> int:
         """Verify what comes next and move on. Return how many bytes that counts for."""
-        part = self._place.part
+        part = self._position.part
         if part == HINTS:
             return self._hints()
         if part in (RECORDS, HELD):
@@ -207,53 +215,53 @@ class Scrubber:
         return await (self._chunk() if part == CHUNKS else self._unreferred())
 
     def _next_part(self) -> None:
-        part = self._place.part + 1
-        self._place = ScrubPosition(part) if part <= BODIES else START
+        part = self._position.part + 1
+        self._position = ScrubPosition(part) if part <= BODIES else START
 
     # Rows.
 
     def _hints(self) -> int:
-        if not self._place.key:  # A new pass begins.
+        if not self._position.key:  # A new pass begins.
             self._bad_hints = {}
-        view = self.recovery.records.engine.view()
-        bad, last = hints.corrupt_hints(view, self._place.key, ROWS_MAX)
+        view = self.records.engine.view()
+        bad, last = hints.corrupt_hints(view, self._position.key, ROWS_MAX)
         for row in bad[: max(HINTS_MAX - len(self._bad_hints), 0)]:
             log.error(
                 "The hint in row {row} is corrupt. It is restored if this node has its key.",
                 row=row.hex(),
             )
-            self.corruption_repair.corrupt("hint")
+            self.corruption_repair.count_corruption("hint")
             self._bad_hints.setdefault(hints.tail_of(row), []).append(row)
         if last:
-            self._place = ScrubPosition(HINTS, b"", last)
+            self._position = ScrubPosition(HINTS, b"", last)
         else:
             self._next_part()
         return LOOK_BYTES
 
     async def _rows(self, table: str) -> int:
         # Rows of deleted buckets are left to `BucketCleanup`.
-        known = sorted(self.corruption_repair.buckets.by_id)
-        bucket_id = next((i for i in known if i >= self._place.bucket_id), None)
+        known = sorted(self.records.buckets.by_id)
+        bucket_id = next((i for i in known if i >= self._position.bucket_id), None)
         if bucket_id is None:
             await self._end_of_rows(table)
             return LOOK_BYTES
-        after = self._place.key if bucket_id == self._place.bucket_id else b""
-        records = self.recovery.records
+        after = self._position.key if bucket_id == self._position.bucket_id else b""
+        records = self.records
         rows = await records.preloader.call(partial(_verify, records, table, bucket_id, after))
         if rows.ended:
-            self._place = ScrubPosition(self._place.part, bucket_id + b"\x00")
+            self._position = ScrubPosition(self._position.part, bucket_id + b"\x00")
         else:
-            self._place = ScrubPosition(self._place.part, bucket_id, rows.keys[-1])
-        self.verified(len(rows.keys) - len(rows.corrupt))
+            self._position = ScrubPosition(self._position.part, bucket_id, rows.keys[-1])
+        self.metrics.items_verified(len(rows.keys) - len(rows.corrupt))
         for key in rows.corrupt:
             self.corruption_repair.record_corrupt(bucket_id, key)
         for key in rows.uncounted:
-            await self.recovery.restore_references(bucket_id, key)
+            await self._repair.restore_references(bucket_id, key)
         if self._bad_hints:
             tails = [(hints.tail(bucket_id, key), key) for key in rows.keys]
             found = [(row, key) for tail, key in tails for row in self._bad_hints.pop(tail, [])]
             if found:
-                await self.recovery.renew_hints(found)
+                await self._repair.renew_hints(found)
         return max(rows.size, LOOK_BYTES)
 
     async def _end_of_rows(self, table: str) -> None:
@@ -263,63 +271,63 @@ class Scrubber:
             return
         lost = [row for tail in sorted(self._bad_hints) for row in self._bad_hints[tail]]
         self._bad_hints = {}
-        await self.recovery.delete_hints(lost)
+        await self._repair.delete_hints(lost)
 
     async def _bodies(self) -> int:
         """Delete bodies that no record names. A corrupt record may have left them."""
-        records, after = self.recovery.records, self._place.key
+        records, after = self.records, self._position.key
         places, unnamed = await records.preloader.call(partial(_look_at_bodies, records, after))
         if len(places) < ROWS_MAX:
             self._next_part()
         else:
-            self._place = ScrubPosition(BODIES, b"", places[-1])
+            self._position = ScrubPosition(BODIES, b"", places[-1])
         if unnamed:
             log.info("Deleting {n} small bodies that no record refers to", n=len(unnamed))
-            await self.recovery.delete_unnamed(unnamed)
+            await self._repair.delete_unnamed(unnamed)
         return ROWS_MAX * ROW_BYTES
 
     # Chunks.
 
     async def _chunk(self) -> int:
-        view = self.recovery.records.engine.view()
-        digest, _ = next(view.scan("refs", self._place.key + b"\x00"), (b"", b""))
+        view = self.records.engine.view()
+        digest, _ = next(view.scan("refs", self._position.key + b"\x00"), (b"", b""))
         del view  # It is only valid until control returns to the reactor.
         if not digest:
             self._next_part()
             return LOOK_BYTES
-        self._place = ScrubPosition(CHUNKS, b"", digest)
+        self._position = ScrubPosition(CHUNKS, b"", digest)
         try:
-            data = await self.corruption_repair.chunks.read(digest)
+            data = await self.records.chunks.read(digest)
         except StorageFault as error:
             self.corruption_repair.chunk_corrupt(digest, error)
             return LOOK_BYTES
-        self.verified(1)
+        self.metrics.items_verified(1)
         return max(len(data), LOOK_BYTES)
 
     async def _unreferred(self) -> int:
         """Look at the chunk files in the next folder, and delete those that nobody has needed."""
         # A folder has all chunks whose digest begins with the same byte.
-        first = self._place.key[0] if self._place.key else 0
-        names = await self.corruption_repair.chunks.names(first)
-        records, now = self.recovery.records, self.clock.seconds()
+        first = self._position.key[0] if self._position.key else 0
+        names = await self.records.chunks.names(first)
+        records, orphans, now = self.records, self.records.uses.orphans, self.clock.seconds()
         unused = [] if records.chunks.is_doubted else await records.unreferenced(names)
         old = []
         for name in unused:
-            if name not in self._orphans and len(self._orphans) >= ORPHANS_MAX:
+            if name not in orphans and len(orphans) >= ORPHANS_MAX:
                 continue
-            if now - self._orphans.setdefault(name, now) >= self.orphan_s:
+            if now - orphans.setdefault(name, now) >= self.orphan_s:
                 old.append(name)
         keep = set(unused)
-        for name in [n for n in self._orphans if n[0] == first and n not in keep]:
-            del self._orphans[name]
+        for name in [n for n in orphans if n[0] == first and n not in keep]:
+            del orphans[name]
         if old:
             log.info("Deleting {n} chunk files that no record refers to", n=len(old))
-            self.recovery.records.uses.forget_uploads(old)
-            await self.recovery.records.discard(old)
+            self.records.uses.forget_uploads(old)
+            await self.records.discard(old)
         if first == 255:
             self._next_part()
         else:
-            self._place = ScrubPosition(ORPHANS, b"", bytes([first + 1]))
+            self._position = ScrubPosition(ORPHANS, b"", bytes([first + 1]))
         return max(LOOK_BYTES, NAME_BYTES * len(names))
 
 

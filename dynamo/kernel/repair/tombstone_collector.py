@@ -18,9 +18,10 @@ needs only the context entries of its live versions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import islice
 from random import Random
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -28,13 +29,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, DynamoError, NotReady, PeerBroke
-from dynamo.features.feed.rules.copies import last_stamp
-from dynamo.features.feed.rules.entries import file_of
-from dynamo.features.feed.rules.listening import KEEP_S
-from dynamo.features.mirrors.rules.offers import is_copied_delete
 from dynamo.kernel.background.outcomes import all_results
+from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
@@ -68,23 +67,32 @@ ROUNDS = 2**62
 log = make_logger()
 
 
+class TombstoneKeeper(Protocol):
+    """A feature that needs some tombstones for longer than the kernel does.
+
+    Implemented by `dynamo.features.feed.trimming.LogTrimming` and
+    `dynamo.features.mirrors.tombstones.CopiedDeletes`.
+    """
+
+    def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
+        """Return True if the tombstone must not be purged yet. Only the first owner asks."""
+
+
 @attrs.define(eq=False)
-class TombstoneCollector:
+class TombstoneCollector(Task):
     """The background task that deletes tombstones, for keys whose first owner is this node."""
+
+    name = "tombstones"
+    idle_s = 2.0
+    wakes_on = ("ring",)
 
     view: ClusterView
     records: RecordStore
     buckets: BucketTable
-    copies_of: Callable[[bytes], int]
-    """Return how many owners a key has, for the id of its bucket."""
-
     clock: IReactorTime
     rng: Random
-    wall_clock: Callable[[], float]
-    """Return seconds since the epoch."""
-
-    kept_ms: Callable[[bytes], int] = lambda bucket_id: 0
-    """Return for how long the tombstones of a bucket stay for the readers of its feed."""
+    agreed_clock: AgreedClock
+    keepers: Sequence[TombstoneKeeper]
 
     waits_for: str = ""
     """The reason why tombstones cannot be deleted at the moment, or ""."""
@@ -151,7 +159,7 @@ class TombstoneCollector:
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
             if bucket_id in self.buckets.by_id:
                 partition = ring.partition(bucket_id, key)
-                owners = ring.owners(partition, self.copies_of(bucket_id))
+                owners = ring.owners(partition, self.records.merkle_index.copies_of(bucket_id))
                 if owners[:1] == (self.view.name,):
                     found += self._grave(view, where, bucket_id, key)
             if len(found) >= BATCH or seen >= ROWS:
@@ -180,15 +188,12 @@ class TombstoneCollector:
     def _is_needed(self, bucket_id: bytes, key: bytes, tombstone: Record) -> bool:
         """Return True if a tombstone is too young to go.
 
-        A client may still repeat a write that it remembers, which would bring the file back. And a
-        reader of the feed may have to learn of the delete from a member that is new.
+        A client may still repeat a write that it remembers, which would bring the file back.
         """
-        now_ms, kept_ms = int(self.wall_clock() * 1000), self.kept_ms(bucket_id)
+        now_ms = self.agreed_clock.wall_ms()
         if tombstone.newest_repeatable() > (now_ms - RETRIED_MS) << LOGICAL_BITS:
             return True
-        kept_ms = kept_ms or int(KEEP_S * 1000) * is_copied_delete(tombstone)
-        is_young = last_stamp(tombstone) > (now_ms - kept_ms) << LOGICAL_BITS
-        return bool(kept_ms and is_young and file_of(key))
+        return any(each.needs_tombstone(bucket_id, key, tombstone, now_ms) for each in self.keepers)
 
     def _settled(self, batch: list[PurgeCandidate]) -> list[PurgeCandidate]:
         """Return the tombstones that a first round has settled. They go in a second one."""

@@ -76,8 +76,11 @@ class BucketTable:
     """The ids of the buckets that got more copies of each file, and whose files this node may still
     lack. Each has the number of copies before."""
 
-    on_copies_changed: Callable[[bytes], object] = lambda bucket_id: None
-    """Called with the bucket id as soon as the new number of copies is in force here."""
+    freed: Counter[str] = attrs.field(factory=Counter)
+    """By bucket name, the number of deleted generations that this process has cleaned up."""
+
+    copies_watchers: list[Callable[[bytes], object]] = attrs.field(factory=list)
+    """Called with the id of a bucket as soon as its new number of copies is in force here."""
 
     watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     """Called with each state that was merged, as soon as it is stored."""
@@ -85,6 +88,7 @@ class BucketTable:
     unstored: dict[str, Bucket] = attrs.field(factory=dict)
     """Newer states than those in `states`, which the disk has not taken yet (`hold`)."""
 
+    _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     _digest: str = ""
 
     def load(self) -> None:
@@ -129,6 +133,21 @@ class BucketTable:
     def _begin_spreading(self, txn: Transaction, bucket_id: bytes, before: int) -> None:
         txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
 
+    def watch_entries(self, changed: Callable[[Bucket], object]) -> None:
+        """Call `changed` with the state of each entry: now, and whenever a newer one is in force.
+
+        Features keep their own tables of entries so, such as that of access keys.
+        """
+        self._entry_watchers.append(changed)
+        for state in (self.states | self.unstored).values():
+            if state.is_entry:
+                changed(state)
+
+    def _entry_changed(self, state: Bucket) -> None:
+        self.access.update(state)
+        for changed in self._entry_watchers:
+            changed(state)
+
     def digest(self) -> str:
         """Return a fingerprint of all states. It is equal on nodes that know the same states."""
         if not self._digest:
@@ -153,7 +172,7 @@ class BucketTable:
             if state != self.stored(bucket.name) and state.generation <= GENERATIONS_MAX:
                 self.unstored[bucket.name] = state
                 if state.is_entry:
-                    self.access.update(state)
+                    self._entry_changed(state)
 
     def copies_of(self, bucket_id: bytes, default: int) -> int:
         """Return how many copies of its keys a bucket wants, or `default` if that is not known."""
@@ -164,6 +183,11 @@ class BucketTable:
         """Return False if a bucket is known to keep siblings."""
         bucket = self.by_id.get(bucket_id)
         return bucket is None or bucket.properties.conflicts == "latest"
+
+    def expects_files(self, bucket_id: bytes) -> bool:
+        """Return True if an earlier generation of this bucket may still have files for it here."""
+        bucket = self.by_id.get(bucket_id)
+        return bucket is not None and self.freed[bucket.name] < bucket.generations_gone
 
     def copies_wanted(self, default: int) -> int:
         """Return the highest number of copies that any bucket wants."""
@@ -209,7 +233,8 @@ class BucketTable:
                     watcher(bucket)
             for bucket_id, before in grown.items():
                 self.spreading[bucket_id] = before
-                self.on_copies_changed(bucket_id)
+                for changed in self.copies_watchers:
+                    changed(bucket_id)
             return held
 
         if all(size_of(bucket) <= SMALL_BYTES for bucket in incoming):
@@ -249,7 +274,7 @@ class BucketTable:
         if bucket.name in self.unstored:
             self.hold([bucket.merge(self.unstored.pop(bucket.name))])
         if bucket.is_entry:
-            self.access.update(self.get(bucket.name))
+            self._entry_changed(self.get(bucket.name))
             return
         if bucket.is_there:
             self.by_id[bucket.bucket_id] = bucket

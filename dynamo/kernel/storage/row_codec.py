@@ -17,7 +17,6 @@ import msgspec
 from msgspec.structs import force_setattr, replace
 
 from dynamo.errors import Corrupt
-from dynamo.features.feed.rules.entries import LogRow
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.proposals import Proposal
@@ -242,7 +241,6 @@ CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")
 PROPOSAL: RowCodec[Proposal] = RowCodec(Proposal, "proposals")
-FEED_ROW: RowCodec[LogRow] = RowCodec(LogRow, "feeds")
 STATE: RowCodec[Bucket] = RowCodec(Bucket, "buckets")
 SIGHTING: RowCodec[MessageOrigin] = RowCodec(MessageOrigin, "meta")
 BUCKET: Codec[Bucket] = Codec(Bucket)

@@ -8,10 +8,8 @@ from collections.abc import Iterable
 from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.hosts import by_host, host_of
-from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.rebalance.cleanup import Cleanup
@@ -23,7 +21,6 @@ from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Engine
-from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.ops.cluster.host_status import host_statuses
@@ -89,17 +86,6 @@ def status(view: Membership) -> dict[str, str]:
     """Return "Live" or "Down" for each known node, for `/status/`."""
     nodes = host_statuses(view.members())
     return {m.name: "Live" if m.liveness in ("alive", "suspect") else "Down" for m in nodes}
-
-
-def crowded(committer: GroupCommitter, view: ClusterView, filled: Iterable[BatchQueue]) -> bool:
-    """Return True if this node has more work queued than it can send or commit in one batch.
-
-    `filled` has the batch queues that are not empty. Those to unhealthy members do not count,
-    because they are long for another reason.
-    """
-    return committer.is_overflowing or any(
-        queue.is_overflowing and view.is_healthy(queue.peer) for queue in filled
-    )
 
 
 def readings(

@@ -18,7 +18,7 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo import __version__
 from dynamo.config import Config
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
-from dynamo.kernel.assembly.background_tasks import BackgroundTasks
+from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell
 from dynamo.kernel.gossip.swim.member import Liveness
@@ -294,7 +294,7 @@ class SelfCheck:
         self._asked_disk = None
 
     def _disk_state(self) -> DiskState:
-        health, corruption_repair = self.disk.health, self.background.upkeep.corruption_repair
+        health, corruption_repair = self.disk.health, self.background.corruption_repair
         waited = 0.0 if self._asked_disk is None else self.clock.seconds() - self._asked_disk
         space, pace, node = health.space, self.room.store.pace, self.identity.config.node
         free = usable_bytes(space) if space else 0

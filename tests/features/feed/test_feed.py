@@ -1,6 +1,7 @@
 """The feed of a bucket's changes."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -36,7 +37,7 @@ def bucket_id(cluster):
 
 def trim(cluster):
     for node in cluster.up:
-        while cluster.run(node.background.trimming.step()):
+        while cluster.run(node.features.feed.trimming.step()):
             pass
 
 
@@ -371,7 +372,10 @@ def read_again_after_a_change(cluster, change_clocks):
 
 def set_clock(cluster, name, ahead_s):
     responder = cluster.nodes[name].local.handlers[FeedLook].__self__
-    responder.wall_ms = lambda: cluster.wall_ms() + ahead_s * 1000
+    peek_ms = responder.clock.peek_ms
+    responder.clock = SimpleNamespace(
+        wall_ms=lambda: cluster.wall_ms() + ahead_s * 1000, peek_ms=peek_ms
+    )
 
 
 def test_a_page_that_is_read_again_has_higher_orders_even_if_the_clocks_lag():

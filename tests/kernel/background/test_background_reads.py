@@ -17,14 +17,15 @@ from hypothesis import strategies as st
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.preloader import LOOKS_MAX, SLOW_S, Preloader
-from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.wire import peer_messages
 from dynamo.runtime.worker_threads import run_here
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import TestCluster
-from tests.support.disk import BUCKET_ID, Disk, draft, record
+from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, record
 from tests.support.disk_reads import ReadDisk, lagging_owner, read_from_disk
 from tests.support.examples import examples
 
@@ -118,8 +119,7 @@ def damage_body(cluster: TestCluster, name: str) -> None:
 def test_instead_of_a_corrupt_body_that_of_another_node_is_shown() -> None:
     """The node gets its copy repaired, as after an ordinary read."""
     cluster, name = written()
-    repaired: list[bytes] = []
-    cluster.nodes[name].records.request_repair = lambda bucket_id, key: repaired.append(key)
+    repaired = DamageHeard(cluster.nodes[name].records).reports
     assert read_while(cluster, name, lambda: damage_body(cluster, name)) == [BODY]
     assert repaired == [b"k"]
 
@@ -223,15 +223,13 @@ def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
                 engine.wait()
             return shown.tables[table].values.get(key)
 
-        return SimpleNamespace(get=get)
+        return SimpleNamespace(get=get, scan=lambda *span: ())
 
     engine.view = view  # type: ignore[method-assign]
     return RecordReader(
         engine,
         disk,
-        HintStore(view_of()),
-        may_keep_latest=lambda bucket_id: False,
-        request_repair=lambda bucket_id, key: None,
+        BucketTable(engine, GroupCommitter(engine, run_here)),
     )
 
 

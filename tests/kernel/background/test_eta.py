@@ -9,64 +9,64 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.kernel.background.admission import FIRST, FULL, GROWTH_S, guaranteed_share
-from dynamo.kernel.background.eta import WINDOW_S, Forecast, seconds_until
+from dynamo.kernel.background.eta import WINDOW_S, WorkEstimate, seconds_until
 
 costs = st.floats(0.001, 10)
 
 
 @given(costs, st.integers(1, 64), st.integers(1, 40), st.integers(0, 1000))
-def test_the_forecast_is_exact_if_all_units_cost_the_same(
+def test_the_estimate_is_exact_if_all_units_cost_the_same(
     cost: float, group: int, steps: int, units: int
 ) -> None:
     """This holds however many units are finished in each step."""
-    forecast = Forecast()
-    assert forecast.left(1) is None
+    estimate = WorkEstimate()
+    assert estimate.left(1) is None
     for step in range(1, steps + 1):
-        forecast.add_step(cost * group, step * group)
-    assert forecast.left(units) == pytest.approx(units * cost)
+        estimate.add_step(cost * group, step * group)
+    assert estimate.left(units) == pytest.approx(units * cost)
 
 
 @given(costs, st.integers(2, 20), st.integers(2, 20))
-def test_the_forecast_is_wrong_by_at_most_one_group_of_units(
+def test_the_estimate_is_wrong_by_at_most_one_group_of_units(
     cost: float, steps: int, groups: int
 ) -> None:
     """Units may be finished in groups, with several steps before each group."""
-    forecast, done, total = Forecast(), 0, 10 * groups
+    estimate, done, total = WorkEstimate(), 0, 10 * groups
     for group in range(groups):
         for step in range(1, steps + 1):
             done = 10 * (group + (step == steps))
-            forecast.add_step(cost, done)
+            estimate.add_step(cost, done)
             truth = cost * (steps * groups - steps * group - step)
-            told = forecast.left(total - done)
+            told = estimate.left(total - done)
             if group or step == steps:
                 assert told is not None
                 assert abs(told - truth) <= steps * cost * (1 + 1e-6)
 
 
 def test_work_without_progress_is_expected_to_take_longer() -> None:
-    forecast = Forecast()
-    forecast.add_step(1.0, 10)
+    estimate = WorkEstimate()
+    estimate.add_step(1.0, 10)
     told: list[Any] = []
     for _ in range(50):
-        forecast.add_step(1.0, 10)
-        told.append(forecast.left(10))
+        estimate.add_step(1.0, 10)
+        told.append(estimate.left(10))
     assert told[-1] == 50.0
     assert told[-10:] == sorted(told[-10:])
 
 
 def test_only_recent_steps_of_the_same_work_count() -> None:
-    """So the forecast follows a cost that changes, and starts again if the work does."""
-    forecast = Forecast()
+    """So the estimate follows a cost that changes, and starts again if the work does."""
+    estimate = WorkEstimate()
     for step in range(1, 101):
-        forecast.add_step(1.0, step)
+        estimate.add_step(1.0, step)
     for step in range(1, int(10 * WINDOW_S) + 20):
-        forecast.add_step(0.1, 100 + step)
-    assert forecast.left(100) == pytest.approx(10.0)
-    forecast.add_step(0.0, 0)
-    assert forecast.left(100) is None
-    forecast.add_step(2.0, 1)
-    assert forecast.left(100) == pytest.approx(200.0)
-    assert forecast.left(0) == 0.0
+        estimate.add_step(0.1, 100 + step)
+    assert estimate.left(100) == pytest.approx(10.0)
+    estimate.add_step(0.0, 0)
+    assert estimate.left(100) is None
+    estimate.add_step(2.0, 1)
+    assert estimate.left(100) == pytest.approx(200.0)
+    assert estimate.left(0) == 0.0
 
 
 @given(

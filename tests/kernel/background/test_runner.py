@@ -14,10 +14,11 @@ from twisted.logger import LogLevel
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.background.admission import FULL, GROWTH_S, AdmissionControl
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
-from dynamo.kernel.background.runner import PAUSE_MAX_S, Runner, Task, TaskStatus, ThrottleStatus
+from dynamo.kernel.background.runner import PAUSE_MAX_S, Runner, TaskRun, TaskStatus, ThrottleStatus
 from tests.support.examples import examples
 from tests.support.http import Errors, logged_errors
 from tests.support.logs import hearing
+from tests.support.tasks import ScriptedNode, ScriptedTask, make_runner
 
 __all__ = ["logged_errors"]
 
@@ -28,12 +29,11 @@ class Bench:
 
     def __init__(self, admission: AdmissionControl | None = None, **more: Any) -> None:
         self.clock = Clock()
-        self.runner = Runner(self.clock, admission)
+        self.runner = make_runner(self.clock, admission)
         self.steps: list[float] = []
         self.cancelled = 0
         self.waiting: Deferred[bool] | None = None
-        self.task = Task("work", self._step, **({"idle_s": 10.0} | more))
-        self.runner.add(self.task)
+        self.task = self.runner.add(ScriptedTask("work", self._step, **({"idle_s": 10.0} | more)))
 
     async def _step(self) -> bool:
         self.steps.append(self.clock.seconds())
@@ -153,7 +153,7 @@ class Works:
         self._clock, self._runner = clock, runner
         self.worked: dict[str, float] = {}
 
-    def add(self, name: str, seconds: float, **more: Any) -> Task:
+    def add(self, name: str, seconds: float, **more: Any) -> TaskRun:
         self.worked[name] = 0.0
 
         async def step() -> bool:
@@ -161,9 +161,7 @@ class Works:
             self.worked[name] += seconds
             return True
 
-        task = Task(name, step, idle_s=10.0, **more)
-        self._runner.add(task)
-        return task
+        return self._runner.add(ScriptedTask(name, step, idle_s=10.0, **more))
 
     def run(self, seconds: float) -> None:
         until = self._clock.seconds() + seconds
@@ -184,7 +182,7 @@ class Granted(AdmissionControl):
 
 def works(share: float) -> Works:
     clock = Clock()
-    return Works(clock, Runner(clock, Granted(share)))
+    return Works(clock, make_runner(clock, Granted(share)))
 
 
 @pytest.mark.parametrize("share", [0.05, 0.5, 0.75])
@@ -216,7 +214,7 @@ def test_busy_tasks_divide_the_share_by_weight() -> None:
 def test_a_task_uses_no_more_than_the_share_that_its_peers_allow() -> None:
     """If the peers allow more than this node, the share of this node counts."""
     busy, theirs = works(0.5), [0.1]
-    busy.add("transfer", 0.01, granted=lambda: theirs[0])
+    busy.add("transfer", 0.01, granted_share=lambda: theirs[0])
     busy.run(100)
     assert busy.worked["transfer"] / 100 == pytest.approx(0.1, abs=0.01)
     theirs[0] = 1.0
@@ -298,8 +296,8 @@ def test_a_clock_that_is_set_back_does_not_stop_a_task() -> None:
 
 def test_the_share_falls_while_clients_wait_and_rises_afterwards() -> None:
     """A full queue has the same effect as slow answers."""
-    clock, admission, full = Clock(), AdmissionControl(0.05), [False]
-    busy = Works(clock, Runner(clock, admission, lambda: full[0]))
+    clock, admission, node = Clock(), AdmissionControl(0.05), ScriptedNode()
+    busy = Works(clock, make_runner(clock, admission, node))
     busy.add("scrub", 0.01)
 
     def worked(seconds: int, latency: float | None) -> float:
@@ -315,10 +313,10 @@ def test_the_share_falls_while_clients_wait_and_rises_afterwards() -> None:
     assert worked(10, 0.3) == pytest.approx(0.05, abs=0.01)
     worked(65, 0.01)
     assert worked(10, 0.01) == pytest.approx(1.0, abs=0.01)
-    full[0] = True
+    node.crowded = True
     worked(10, None)
     assert worked(10, None) == pytest.approx(0.05, abs=0.02)
-    full[0] = False
+    node.crowded = False
     worked(11, None)
     assert worked(10, None) == pytest.approx(1.0, abs=0.01)
 
@@ -336,18 +334,18 @@ class Restoring:
 
     def __init__(self, work: float, each: float, waits: list[float | None]) -> None:
         self.clock, self.admission, self.waits = Clock(), AdmissionControl(), waits
-        self.runner = Runner(self.clock, self.admission)
+        self.runner = make_runner(self.clock, self.admission)
         self.busy = Works(self.clock, self.runner)
         self.work, self.each, self.done = round(work / each), each, 0
         self.told: list[tuple[float, float]] = []
         self.runner.add(
-            Task(
+            ScriptedTask(
                 "refill",
                 self._step,
                 idle_s=1.0,
                 progress=lambda: (self.done, self.work - self.done),
                 is_restoring=lambda: self.done < self.work,
-                granted=lambda: 0.0,
+                granted_share=lambda: 0.0,
             )
         )
 
@@ -553,7 +551,7 @@ def test_the_status_of_a_task_shows_its_progress() -> None:
 
 def test_the_throttle_status_shows_the_share_and_the_clients_wait() -> None:
     clock, admission = Clock(), AdmissionControl(0.05)
-    runner = Runner(clock, admission)
+    runner = make_runner(clock, admission)
     assert runner.throttle_status() == ThrottleStatus(1.0, None, 0.05)
     admission.request_waited(0.0, 0.05)
     clock.advance(1.0)
@@ -608,7 +606,7 @@ def test_waking_a_task_after_a_failure_ends_its_pause() -> None:
 
 def test_idle_tasks_wake_the_node_together() -> None:
     clock, steps = Clock(), []
-    runner = Runner(clock)
+    runner = make_runner(clock)
 
     async def step() -> bool:
         steps.append(clock.seconds())
@@ -616,6 +614,33 @@ def test_idle_tasks_wake_the_node_together() -> None:
 
     for number, idle_s in enumerate((1.0, 1.0, 2.0)):
         clock.advance(0.25)
-        runner.add(Task(f"t{number}", step, idle_s=idle_s))
+        runner.add(ScriptedTask(f"t{number}", step, idle_s=idle_s))
     clock.pump([0.0] + [0.25] * 13)
     assert [at for at in steps if at >= 1] == [1, 1, 2, 2, 2, 3, 3, 4, 4, 4]
+
+
+def test_a_task_is_woken_only_by_what_it_names() -> None:
+    appeared: list[str] = []
+    bench = Bench(wakes_on=("member_up",), member_appeared=appeared.append)
+    bench.until(0.0)
+    bench.answer(False)
+    bench.runner.ring_changed()
+    bench.runner.member_changed("n2", "dead")
+    bench.until(1.0)
+    assert (bench.steps, appeared) == ([0.0], [])
+    bench.runner.member_changed("n2", "alive")
+    bench.until(1.0)
+    assert (bench.steps, appeared) == ([0.0, 1.0], ["n2"])
+
+
+def test_only_the_care_of_the_disk_goes_on_while_the_node_is_no_member() -> None:
+    clock, node = Clock(), ScriptedNode()
+    node.joined = False
+    busy = Works(clock, make_runner(clock, node=node))
+    busy.add("handoff", 0.1)
+    busy.add("scrub", 0.1, needs_membership=False)
+    busy.run(1.0)
+    assert busy.worked["handoff"] == 0 < busy.worked["scrub"]
+    node.joined = True
+    busy.run(11.0)
+    assert busy.worked["handoff"] > 0

@@ -339,7 +339,7 @@ def test_bucket_cleanup_frees_the_data_of_deleted_buckets() -> None:
     put(cluster, "n1", "new", bytes(3_000_000))
     delete(cluster, "n2")
     for node in cluster.nodes.values():
-        reaper = node.background._bucket_cleanup
+        reaper = node.background.bucket_cleanup
         assert reaper.progress() == (0, 0)
         for _ in range(10):
             cluster.run(reaper.step())

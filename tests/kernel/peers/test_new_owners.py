@@ -113,7 +113,6 @@ def test_an_owner_that_has_not_heard_of_the_change_proves_nothing() -> None:
         node = cluster.nodes[name]
         while cluster.run(node.census.step()):
             pass
-        node.repair.compare_soon()
         for _ in range(20):
             cluster.run(node.repair.step())
         assert holder in node.read_dependencies.members_awaited(grown.bucket_id, b"k")

@@ -170,7 +170,7 @@ def test_a_record_is_kept_while_one_of_its_owners_is_down() -> None:
     assert node.cleanup.progress()[1] is None
     cluster.heal(away)
     assert node.owned(key).has_history()
-    node.cleanup.member_appeared()
+    node.cleanup.member_appeared("")
     clear(cluster, node.name)
     assert not node.owned(key).has_history()
     assert node.cleanup.waits_for == ""

@@ -205,7 +205,7 @@ def test_copying_waits_for_a_majority_of_the_owners_and_says_so() -> None:
     node = cluster.nodes["n4"]
     why = node.transfer.why_waiting()
     assert "partitions wait for n2, n3, because too few of their owners are up. Start" in why
-    progress = node.transfer.progress(cluster.clock.seconds())
+    progress = node.transfer.copy_progress(cluster.clock.seconds())
     assert progress is not None
     assert progress.partitions_left > 0, "it is not shown as done"
     cluster.heal("n2")
@@ -425,7 +425,7 @@ def test_each_new_layout_starts_the_copying_anew() -> None:
     assert cluster.nodes["n4"].view.layouts.said == [2, 3]
     cluster.switch()
     assert transfer(cluster) == []
-    assert cluster.nodes["n4"].transfer.progress(cluster.clock.seconds()) is None
+    assert cluster.nodes["n4"].transfer.copy_progress(cluster.clock.seconds()) is None
     assert cluster.nodes["n4"].view.layouts.said == [2, 3], "there is nothing to report"
 
 
@@ -520,16 +520,16 @@ def test_a_transfer_counts_as_restoring_until_the_node_has_reported_the_end() ->
     fill(cluster)
     node = cluster.nodes["n4"]
     assert not cluster.run(node.transfer.step())
-    assert (node.transfer.is_restoring(), node.transfer.partitions()) == (False, (0, 0))
+    assert (node.transfer.is_restoring(), node.transfer.progress()) == (False, (0, 0))
     cluster.change("n1", "n2", "n3", "n4")
     count(cluster)
     assert cluster.run(node.transfer.step())
-    done, left = node.transfer.partitions()
+    done, left = node.transfer.progress()
     assert node.transfer.is_restoring()
     assert left > 0
     assert transfer(cluster, "n4") == ["n4"]
     assert not node.transfer.is_restoring()
-    assert node.transfer.partitions() == (done + left, 0)
+    assert node.transfer.progress() == (done + left, 0)
 
 
 def test_the_busiest_source_sets_the_rate_of_copying() -> None:

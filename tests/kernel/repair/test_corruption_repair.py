@@ -69,7 +69,7 @@ def test_a_read_of_a_corrupt_record_has_it_repaired() -> None:
     cluster.mend("n1")
     assert node.owned("k") == before
     assert node.corrupt == ["record"]
-    assert node.upkeep.corruption_repair.progress() == (1, 0)
+    assert node.background.corruption_repair.progress() == (1, 0)
     assert cluster.bodies("n1", "k", r=3) == [b"x"]
 
 
@@ -78,7 +78,7 @@ def test_people_hear_once_how_many_copies_were_repaired() -> None:
     cluster.put("n1", "j", b"x")
     cluster.pass_time(2)
     node = cluster.nodes["n1"]
-    node.upkeep.corruption_repair.tell = told.append
+    node.background.corruption_repair.tell = told.append
     for key in ("j", "k"):
         node.damage(key)
         cluster.bodies("n1", key)
@@ -313,7 +313,7 @@ def test_a_corrupt_chunk_is_never_served(at: str) -> None:
     cluster.mend("n1")
     assert node.chunks.stored[digest] == good
     assert node.corrupt == ["chunk"]
-    assert node.upkeep.corruption_repair.progress() == (1, 0)
+    assert node.background.corruption_repair.progress() == (1, 0)
 
 
 async def _read_here(cluster: TestCluster, digest: bytes) -> None:
@@ -353,10 +353,10 @@ def test_a_chunk_that_no_node_can_send_is_tried_again() -> None:
     cluster.cut("n2")
     cluster.cut("n3")
     cluster.mend("n1")
-    assert node.upkeep.corruption_repair.progress() == (0, 1)
+    assert node.background.corruption_repair.progress() == (0, 1)
     cluster.heal("n3")
     cluster.mend("n1")
-    assert node.upkeep.corruption_repair.progress() == (1, 0)
+    assert node.background.corruption_repair.progress() == (1, 0)
 
 
 def test_a_corrupt_record_is_repaired_together_with_its_chunks() -> None:
@@ -387,7 +387,7 @@ def test_a_silent_peer_does_not_hold_up_a_repair() -> None:
 def test_the_number_of_waiting_repairs_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """The scrub finds the rest again."""
     monkeypatch.setattr(corruption_repair, "WAITING_MAX", 2)
-    repair = TestCluster(1).nodes["n1"].upkeep.corruption_repair
+    repair = TestCluster(1).nodes["n1"].background.corruption_repair
     for i in range(5):
         repair.record_corrupt(b"bucket-1", b"%d" % i)
     assert repair.progress() == (0, 2)
@@ -487,7 +487,7 @@ def test_a_record_is_not_lost_because_its_owners_wait_for_the_node_for_a_moment(
     for view in others:
         view.hint_holders = lambda: ("n2",)  # type: ignore[method-assign]
     cluster.mend("n2")
-    assert n2.upkeep.corruption_repair.unrecoverable_count == 0
+    assert n2.background.corruption_repair.unrecoverable_count == 0
     for view in others:
         del view.hint_holders
     cluster.mend("n2")

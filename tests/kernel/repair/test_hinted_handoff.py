@@ -55,7 +55,7 @@ def test_people_hear_when_a_member_has_all_that_it_missed() -> None:
     """A few hints for a member that had missed nothing when it came up are not worth a sentence."""
     cluster, told = TestCluster(3), list[Notice]()
     hinted_handoff = cluster.nodes["n1"].hinted_handoff
-    hinted_handoff.tell, hinted_handoff.seconds = told.append, cluster.clock.seconds
+    hinted_handoff.tell = told.append
     away(cluster, "n3", 200)
     cluster.hand_off()
     hinted_handoff.member_appeared("n3")
@@ -75,11 +75,11 @@ def test_only_hints_for_healthy_members_count_as_deliverable() -> None:
     away(cluster, "n3", 20)
     hinted_handoff = cluster.nodes["n1"].hinted_handoff
     cluster.told("n1", "n3", "dead")
-    assert (hinted_handoff.deliverable(), hinted_handoff.progress()) == (0, (0, 20))
+    assert (hinted_handoff.due(), hinted_handoff.progress()) == (0, (0, 20))
     cluster.told("n1", "n3", "alive")
-    assert hinted_handoff.deliverable() == 20
+    assert hinted_handoff.due() == 20
     cluster.hand_off()
-    assert hinted_handoff.deliverable() == 0
+    assert hinted_handoff.due() == 0
 
 
 def test_a_batch_with_large_bodies_has_fewer_hints() -> None:

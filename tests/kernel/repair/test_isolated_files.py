@@ -59,7 +59,7 @@ def hear(cluster: TestCluster) -> None:
 def clean_up(cluster: TestCluster, *names: str) -> None:
     """Free what deleted buckets have left on these nodes, or on all."""
     for name in names or cluster.names:
-        while cluster.run(cluster.nodes[name].background._bucket_cleanup.step()):
+        while cluster.run(cluster.nodes[name].background.bucket_cleanup.step()):
             pass
 
 
@@ -386,7 +386,7 @@ def test_a_file_that_cannot_be_moved_does_not_keep_other_deleted_buckets() -> No
     cluster.run(cluster.nodes["n1"].coordinator.create_bucket("other", BucketProperties()))
     cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("other"))
     clean_up(cluster, "n1")
-    assert node.background._bucket_cleanup.progress() == (1, 1)
+    assert node.background.bucket_cleanup.progress() == (1, 1)
     cluster.believe("n7", "alive")
     clean_up(cluster, "n1")
-    assert node.background._bucket_cleanup.progress() == (2, 0)
+    assert node.background.bucket_cleanup.progress() == (2, 0)

@@ -32,7 +32,7 @@ def filled(count: int = 10, **more: Any) -> TestCluster:
 
 
 def scrub_of(cluster: TestCluster, name: str = "n1") -> Scrubber:
-    return cluster.nodes[name].upkeep.scrub
+    return cluster.nodes[name].background.scrub
 
 
 def orphan(cluster: TestCluster, data: bytes, name: str = "n1") -> bytes:
@@ -47,13 +47,13 @@ def test_a_pass_verifies_every_record_and_chunk() -> None:
     cluster = filled()
     node = cluster.nodes["n1"]
     seen: list[int] = []
-    node.upkeep.scrub.verified = seen.append
+    node.metrics.items_verified = seen.append  # type: ignore[method-assign, assignment]
     before = {t: dict(node.engine.tables[t].values) for t in ("records", "refs", "hints")}
     cluster.scrub("n1")
     assert sum(seen) == 12 + 3
     assert before == {t: dict(node.engine.tables[t].values) for t in before}
     assert node.corrupt == []
-    done, left = node.upkeep.scrub.progress()
+    done, left = node.background.scrub.bytes_verified()
     assert done >= len(BIG)
     assert left == 0
 
@@ -155,7 +155,7 @@ def test_a_hurried_scrub_keeps_to_its_highest_rate() -> None:
     while scrub.passes < 1:
         cluster.run(scrub.step())
         cluster.pass_time(0.05)
-        done = scrub.progress()[0]
+        done = scrub.bytes_verified()[0]
         assert done <= SCRUB_BYTES_PER_S * (cluster.clock.seconds() - began) + CHUNK_BYTES
     assert cluster.clock.seconds() - began >= (len(BIG) - CHUNK_BYTES) / SCRUB_BYTES_PER_S
 
@@ -190,9 +190,9 @@ def test_the_scrub_does_not_catch_up_after_a_pause() -> None:
     scrub.is_hurried = lambda: True
     assert cluster.run(scrub.step())
     cluster.pass_time(SCRUB_INTERVAL_S / 2)
-    before = scrub.progress()[0]
+    before = scrub.bytes_verified()[0]
     cluster.run(scrub.step())
-    assert scrub.progress()[0] - before <= SCRUB_BYTES_PER_S + CHUNK_BYTES
+    assert scrub.bytes_verified()[0] - before <= SCRUB_BYTES_PER_S + CHUNK_BYTES
 
 
 def test_the_next_pass_starts_after_the_interval_and_not_before() -> None:
@@ -200,15 +200,15 @@ def test_the_next_pass_starts_after_the_interval_and_not_before() -> None:
     scrub = scrub_of(cluster)
     began = cluster.clock.seconds()
     cluster.scrub("n1")
-    done = scrub.progress()[0]
+    done = scrub.bytes_verified()[0]
     cluster.pass_time(began + SCRUB_INTERVAL_S - 1 - cluster.clock.seconds())
     assert not cluster.run(scrub.step())
-    assert scrub.progress()[0] == done
+    assert scrub.bytes_verified()[0] == done
     cluster.pass_time(2)
     cluster.run(scrub.step())
     cluster.pass_time(60)
     cluster.run(scrub.step())
-    assert scrub.progress()[0] > done
+    assert scrub.bytes_verified()[0] > done
 
 
 def test_the_scrub_continues_after_a_restart_where_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -218,11 +218,11 @@ def test_the_scrub_continues_after_a_restart_where_it_was(monkeypatch: pytest.Mo
     monkeypatch.setattr(scrub_module, "STEP_BYTES", 4096)
     cluster = filled(20)
     node = cluster.nodes["n1"]
-    while node.upkeep.scrub._place.part < 1 or node.upkeep.scrub._place.key < b"k010":
-        cluster.run(node.upkeep.scrub.step())
+    while node.background.scrub._position.part < 1 or node.background.scrub._position.key < b"k010":
+        cluster.run(node.background.scrub.step())
         cluster.pass_time(0.2)
     again = cluster.restart("n1")
-    assert again.upkeep.scrub._place.key >= b"k007"
+    assert again.background.scrub._position.key >= b"k007"
     again.damage("k001")
     again.damage("k018")
     cluster.scrub("n1")
@@ -272,7 +272,7 @@ def test_a_long_upload_keeps_its_chunks() -> None:
     )
     cluster.scrub("n1", 3)
     assert digest in node.chunks.stored
-    assert scrub._orphans == {}
+    assert node.records.uses.orphans == {}
 
 
 def test_lost_reference_counts_of_chunks_are_restored() -> None:
@@ -298,7 +298,7 @@ def test_a_step_of_the_scrub_reads_a_limited_number_of_rows(
     cluster.put("n1", "k" * 470, b"x")
     cluster.put("n1", "k" * 470 + "z", b"x")
     seen: list[int] = []
-    scrub_of(cluster).verified = seen.append
+    scrub_of(cluster).metrics.items_verified = seen.append
     cluster.scrub("n1")
     assert sum(seen) == 52
     assert max(seen) == 7

@@ -26,7 +26,7 @@ from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, RowCodec
 from dynamo.runtime.worker_threads import run_here
-from tests.support.disk import BUCKET_ID, Disk, draft, now
+from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, now
 from tests.support.examples import examples
 
 KEY = b"k"
@@ -86,8 +86,7 @@ def test_a_record_that_arrives_twice_is_stored_once() -> None:
 def test_a_damaged_or_missing_body_is_never_served() -> None:
     """The key counts as corrupt, and is then repaired like any other."""
     disk = Disk()
-    reports: list[bytes] = []
-    disk.records.request_repair = lambda bucket_id, key: reports.append(key)
+    reports = DamageHeard(disk.records).reports
     disk.put(KEY, draft("1", LONG))
     table = disk.engine.tables[BODIES]
     place = table.keys[0]

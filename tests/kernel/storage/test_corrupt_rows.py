@@ -19,7 +19,7 @@ from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import NodeState
-from tests.support.disk import BUCKET_ID, Disk, draft, failing, now, record
+from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, failing, now, record
 from tests.support.examples import examples
 
 
@@ -35,10 +35,7 @@ def break_record(disk: Disk, key: bytes, table: str = "records", at: int = -1) -
 
 def heard(disk: Disk) -> list[Any]:
     """Return a list that collects what the disk reports."""
-    reports: list[Any] = []
-    disk.records.request_repair = lambda bucket_id, key: reports.append(key)
-    disk.records.count_corruption = reports.append
-    return reports
+    return DamageHeard(disk.records).reports
 
 
 def set_aside(disk: Disk, key: bytes) -> bool:

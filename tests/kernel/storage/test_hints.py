@@ -34,7 +34,7 @@ def test_several_writes_to_one_key_make_one_hint() -> None:
 def test_a_held_try_does_not_delete_the_owned_try_that_has_outranked_it() -> None:
     """The bucket keeps the latest version. The hint would bring the empty record to all owners."""
     disk, write = Disk(), replace(draft("x"), write=b"a write's own id")
-    disk.records.may_keep_latest = lambda bucket_id: True
+    disk.records.buckets.by_id.clear()  # An unknown bucket may keep the latest version.
     first, second = (EMPTY.put(write, actor=f"a{n}", stamp=n, latest=True) for n in (1, 2))
     disk.hold("n2", b"k", first)
     now(disk.records.merge(BUCKET_ID, b"k", first.merge(second, latest=True), latest=True))

@@ -12,9 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.merkle import fingerprint, update_leaf
-from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import key_index, row_keys
@@ -45,11 +43,7 @@ class Counted:
         self.census = self.new_census()
 
     def new_census(self) -> IndexMaintenance:
-        buckets = BucketTable(self.disk.engine, self.records.committer)
-        buckets.by_id = {BUCKET_ID: Bucket("b", 1, False), OTHER: Bucket("c", 1, False)}
-        return IndexMaintenance(
-            merkle_index=self.merkle_index, records=self.records, buckets=buckets
-        )
+        return IndexMaintenance(self.records)
 
     def step(self) -> bool:
         return now(Deferred.fromCoroutine(self.census.step()))

@@ -123,7 +123,7 @@ def test_a_write_succeeds_though_its_old_chunks_cannot_be_deleted() -> None:
     disk = Disk()
     disk.put(b"k", draft("1", b"", disk.chunk(b"one")))
     heard: list[dict[str, Any]] = []
-    disk.records.run_between_commits = lambda call: fail(NotReady("This node is stopping."))
+    disk.records.committer.between_commits = lambda call: fail(NotReady("This node is stopping."))
     with hearing(heard.append):
         assert disk.put(b"k", draft("2")).siblings()
         gc.collect()
@@ -152,7 +152,7 @@ def test_discarding_a_failed_upload_keeps_the_chunks_of_other_objects() -> None:
 def test_writes_do_not_wait_until_all_chunks_of_large_objects_are_deleted(objects: int) -> None:
     """An object may have hundreds of thousands, and each is a file."""
     thread, chunks = Steps(), MemoryChunks()
-    records = build_records(MemoryEngine(), chunks, thread, run_between_commits=thread)
+    records = build_records(MemoryEngine(), chunks, thread)
     digests = [digest_of(bytes([number])) for number in range(200)]
     chunks.stored = dict.fromkeys(digests, b"")
     deleted = gatherResults([records.discard(digests[i::objects]) for i in range(objects)])
@@ -168,7 +168,7 @@ def test_writes_do_not_wait_until_all_chunks_of_large_objects_are_deleted(object
 
 def test_a_node_that_stops_leaves_the_unused_chunks_for_its_next_start() -> None:
     thread, events = Steps(), list[LogEvent]()
-    records = build_records(MemoryEngine(), MemoryChunks(), thread, run_between_commits=thread)
+    records = build_records(MemoryEngine(), MemoryChunks(), thread)
     with hearing(events.append):
         records.free([number.to_bytes(32) for number in range(200)])
         closed = records.committer.close()
@@ -180,7 +180,7 @@ def test_a_node_that_stops_leaves_the_unused_chunks_for_its_next_start() -> None
 
 def test_writes_do_not_wait_until_all_chunks_of_a_large_download_were_looked_for() -> None:
     thread = Steps()
-    records = build_records(MemoryEngine(), MemoryChunks(), thread, run_between_commits=thread)
+    records = build_records(MemoryEngine(), MemoryChunks(), thread)
     digests = tuple([number.to_bytes(32) for number in range(20_000)])
     keep = ChunkKeeper(records, Clock()).handlers()[ChunksKeep]
     kept = keep(ChunksKeep("reader", digests, 1.0))

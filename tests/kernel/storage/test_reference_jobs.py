@@ -42,9 +42,7 @@ class SlowDisk(Disk):
     def __init__(self) -> None:
         super().__init__()
         self.steps = Steps()
-        self.records = build_records(
-            self.engine, self.chunks, self.steps, run_between_commits=self.steps
-        )
+        self.records = build_records(self.engine, self.chunks, self.steps)
 
     def finish(self) -> None:
         while self.steps.waiting:
@@ -226,8 +224,7 @@ def test_no_tombstone_is_purged_while_an_old_version_is_being_counted() -> None:
 
 def test_a_file_of_a_bucket_that_is_deleted_meanwhile_leaves_nothing() -> None:
     disk = SlowDisk()
-    gone: dict[bytes, str] = {}
-    disk.records.deleted_buckets = gone
+    gone = disk.records.buckets.gone
     made = draft("1", b"", *many_chunks(disk))
     stored = disk.records.store_client_write(
         BUCKET_ID, b"k", made, actor="me", stamp=1, context=None
@@ -304,7 +301,7 @@ def test_a_version_that_is_not_stored_needs_none_of_its_chunks() -> None:
         assert now(store(BUCKET_ID, b"k", old)) == deleted
         disk.merge(b"l", newer)
         assert now(store(BUCKET_ID, b"l", old, latest=True)).versions == newer.versions
-        disk.records.deleted_buckets = {BUCKET_ID: "bucket"}
+        disk.records.buckets.gone = {BUCKET_ID: "bucket"}
         assert now(store(BUCKET_ID, b"m", old)) == EMPTY
-        disk.records.deleted_buckets = {}
+        disk.records.buckets.gone = {}
     assert disk.engine.view().get("meta", chunk_references.LAST) is None, "nothing was counted"

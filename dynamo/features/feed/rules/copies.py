@@ -6,11 +6,12 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.features.feed.rules.entries import file_of
 from dynamo.features.lifecycle.rules import EXPIRED
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.notes import REMOVED, RETENTION
 from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, is_delete_marker, stamp_of
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import EMPTY, REFUSAL_BYTES, Record, Version
 
 VERSIONS = b"\0" + VERSION_MARK
@@ -138,3 +139,8 @@ def last_stamp(record: Record) -> int:
         if version.deleted:
             stamp = max([stamp, *(note.stamp for note in version.notes if note.name == REMOVED)])
     return stamp
+
+
+def is_deleted_since(key: bytes, tombstone: Record, since_ms: int) -> bool:
+    """Return True if a tombstone is that of a file or a version that was deleted after a time."""
+    return bool(file_of(key)) and last_stamp(tombstone) > since_ms << LOGICAL_BITS

@@ -8,7 +8,7 @@ the number of the last one. A bucket without a head has no log, and its changes 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
@@ -31,11 +31,12 @@ from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.storage.records.commit_effects import RecordChange
-from dynamo.kernel.storage.row_codec import FEED_ROW
+from dynamo.kernel.storage.records.hooks import RecordChange
+from dynamo.kernel.storage.row_codec import RowCodec
 from dynamo.kernel.storage.state.store_format import raise_format
 
 FEEDS = "feeds"
+FEED_ROW = RowCodec(LogRow, FEEDS)
 FORMAT = 5
 """The format of a store with logs. Earlier releases would change records without an entry."""
 
@@ -52,7 +53,7 @@ _HEAD = b"\xff" * 8
 
 
 def append_changes(
-    txn: Transaction, changes: Iterable[tuple[RecordChange, bool]], now_ms: Callable[[], int]
+    txn: Transaction, changes: Iterable[tuple[RecordChange, bool]], now_ms: int
 ) -> None:
     """Add the changes of a whole commit to the logs of their buckets.
 
@@ -80,7 +81,7 @@ def append_changes(
                 files.append(file)
         if files:
             entries = LogRow(0, tuple(files), tuple(minor), tuple(pulled), tuple(void))
-            _append(txn, bucket_id, now_ms(), entries)
+            _append(txn, bucket_id, now_ms, entries)
 
 
 def _is_old_version_deleted(

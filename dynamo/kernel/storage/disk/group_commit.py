@@ -128,6 +128,10 @@ class GroupCommitter:
             self._call_soon(self._pump)
         return answer
 
+    def between_commits(self, call: Callable[[], Any]) -> Deferred[Any]:
+        """Run a blocking call in the thread of the commits, between two of them."""
+        return self._run(call)
+
     def close(self) -> Deferred[None]:
         """Accept no more jobs, commit those that wait, and close the engine."""
         waiter: Deferred[None] = Deferred()

@@ -56,6 +56,10 @@ class ChunkUses:
     given_up: int = 0
     """Number of chunks that were freed early because of the limit."""
 
+    orphans: dict[bytes, float] = attrs.field(factory=dict)
+    """Chunks that the scrub has found without a reference, and since when nobody has needed
+    them."""
+
     _readers: dict[str, ChunkReader] = attrs.field(factory=dict)
     _read: Counter[bytes] = attrs.field(factory=Counter)
     """Number of readers of each chunk."""
@@ -134,6 +138,7 @@ class ChunkUses:
         use.
         """
         self.renew_upload(upload)
+        self.orphans.pop(digest, None)
         uploads = self._uploads.setdefault(digest, {})
         if upload not in uploads:
             uploads[upload] = None

@@ -7,11 +7,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
-
-RecordChange = tuple[bytes, bytes, Record | None, Record]
-"""Bucket id, key, and an owned record before and after a change. A corrupt one is None."""
+from dynamo.kernel.storage.records.hooks import FileCounter, RecordChange
 
 ChunkLists = Sequence[Sequence[bytes]]
 """The chunks of some versions, one list for each version."""
@@ -27,6 +24,9 @@ class PendingList(NamedTuple):
 
 class CommitEffects(msgspec.Struct):
     """The side effects of one job. They are applied at the end of its commit and after it."""
+
+    counter: FileCounter | None = None
+    """Counts each change of an owned record at once."""
 
     unused: list[bytes] = []
     """Digests of chunks that no record names any more."""
@@ -45,7 +45,7 @@ class CommitEffects(msgspec.Struct):
     """Changes of owned keys, as `dynamo.kernel.storage.records.key_index.Moved`."""
 
     changed: list[RecordChange] = []
-    """The same changes, for `dynamo.features.feed.storage.logs`."""
+    """The same changes, for each `CommitHook`."""
 
     is_pulled: bool = False
     """True if the job stores what this node has fetched from the other owners of a partition."""

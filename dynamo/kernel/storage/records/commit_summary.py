@@ -2,7 +2,7 @@
 
 - The keys that changed become one row of table `changes`
   (`dynamo.kernel.storage.records.key_index`).
-- So do they in the log of each bucket that has one (`dynamo.features.feed.storage.logs`).
+- Each `CommitHook` stores what follows from the changed records.
 - The sizes of buckets, the totals and the numbers of hints are updated once.
 - Commit numbers of other members are stored (`dynamo.kernel.wire.commit_watermarks`). A member
   whose disk was restored from a backup learns from them that it has lost commits.
@@ -14,15 +14,15 @@ message's data. So it can still be reported after all nodes that saw it have res
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Sequence
 
 from dynamo.errors import Corrupt
-from dynamo.features.feed.storage import logs
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import bucket_sizes, hints
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
-from dynamo.kernel.storage.records.commit_effects import CommitEffects, RecordChange
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.hooks import CommitHook, RecordChange
 from dynamo.kernel.storage.records.key_index import IndexEntry, KeyIndex
 from dynamo.kernel.storage.row_codec import SIGHTING
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
@@ -79,10 +79,10 @@ class CommitSummary:
     """
 
     def __init__(
-        self, key_index: KeyIndex, seen: WatermarkStore, now_ms: Callable[[], int]
+        self, key_index: KeyIndex, seen: WatermarkStore, hooks: Sequence[CommitHook]
     ) -> None:
-        self._now_ms = now_ms
-        self._places = key_index
+        self._hooks = hooks
+        self._key_index = key_index
         self._seen = seen
         self._attempt: Transaction | None = None
         self._changed: list[IndexEntry] = []
@@ -116,7 +116,8 @@ class CommitSummary:
             if self._hinted:
                 hints.store_counts(txn, self._hinted)
             if self._changed:
-                self._places.name_changes(txn, self._changed)
+                self._key_index.name_changes(txn, self._changed)
             if self._records:
-                logs.append_changes(txn, self._records, self._now_ms)
+                for hook in self._hooks:
+                    hook.before_commit(txn, self._records)
                 self._records = []

@@ -2,7 +2,8 @@
 
 A file has at most one (`dynamo.features.conditions.rules.proposals`). It stays until its decision
 arrives, so the table is nearly empty. The row key is a hash of the bucket id and the file's key.
-The chunks of a proposal are counted like those of a record.
+The chunks of a proposal are counted like those of a record. That is why these rows are a format of
+the kernel: a node without conditional writes must not free them either.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ def can_purge(
     def job(txn: Transaction, effects: CommitEffects) -> list[bool]:
         targets = hints.all_targets(txn)
         return [
-            not records.expects_files(grave[0]) and _is_clean(txn, targets, grave, wall_ms)
+            not records.buckets.expects_files(grave[0]) and _is_clean(txn, targets, grave, wall_ms)
             for grave in asked
         ]
 

@@ -15,20 +15,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import Corrupt
-from dynamo.features.versioning import version_counts
-from dynamo.features.versioning.restored_bytes import repeated_bytes
+from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.preloader import NOTED_S, Preloader
 from dynamo.kernel.storage.records import bodies, bucket_sizes, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
+from dynamo.kernel.storage.records.hooks import FileCounter
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 
@@ -67,6 +67,22 @@ class BegunRead:
         return record
 
 
+class DamageWatcher(Protocol):
+    """Is told of the damage on this disk.
+
+    Implemented by `dynamo.kernel.repair.corruption_repair.CorruptionRepair`.
+    """
+
+    def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
+        """Note that a key's record is corrupt. Each read that fails calls this."""
+
+    def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
+        """Note that a chunk is corrupt or missing."""
+
+    def count_corruption(self, kind: str) -> None:
+        """Count one thing that was found corrupt for the first time, such as a "record"."""
+
+
 @attrs.define
 class RecordReader:
     """Reads the records of one node."""
@@ -76,13 +92,27 @@ class RecordReader:
     preloader: Preloader
     """Reads records in another thread, so that the reactor's thread does not wait for the disk."""
 
-    hints: HintStore
+    buckets: BucketTable
 
-    may_keep_latest: Callable[[bytes], bool]
-    """Returns False for the id of a bucket that is known to keep siblings."""
+    hints: HintStore = attrs.field(init=False)
 
-    request_repair: Callable[[bytes, bytes], object]
-    """Called with bucket id and key each time the key's record turns out to be corrupt."""
+    counter: FileCounter | None = attrs.field(default=None, init=False)
+    """Set by the feature whose files have several records, before the node starts."""
+
+    damage_watchers: list[DamageWatcher] = attrs.field(factory=list, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.hints = HintStore(self.engine.view())
+
+    def request_repair(self, bucket_id: bytes, key: bytes) -> None:
+        """Have the record of a key repaired, because it has turned out to be corrupt."""
+        for watcher in self.damage_watchers:
+            watcher.record_corrupt(bucket_id, key)
+
+    def request_chunk_repair(self, digest: bytes, error: StorageFault) -> None:
+        """Have a chunk fetched from other nodes, because it could not be read."""
+        for watcher in self.damage_watchers:
+            watcher.chunk_corrupt(digest, error)
 
     # Reads that keep the reactor's thread away from a slow disk.
 
@@ -305,8 +335,7 @@ class RecordReader:
 
     def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:
         """Return `BucketSizesReply.sizes`, in which the bytes of a restored version count once."""
-        view = self.engine.view()
-        repeated = {each: repeated_bytes(view, each) for each in version_counts.list_counted(view)}
+        repeated = self.counter.repeated_bytes(self.engine.view()) if self.counter else {}
         return tuple(
             (bucket_id, files, max(size - repeated.get(bucket_id, 0), 0))
             for bucket_id, (files, _, size) in self.bucket_sizes().items()
@@ -314,12 +343,7 @@ class RecordReader:
 
     def list_hidden(self) -> tuple[tuple[bytes, int, bool], ...]:
         """Return `BucketSizesReply.hidden`."""
-        view = self.engine.view()
-        return tuple(
-            (bucket_id, max(count.hidden, count.passed_hidden), count.passed is None)
-            for bucket_id in version_counts.list_counted(view)
-            if (count := version_counts.read_count(view, bucket_id)) is not None
-        )
+        return self.counter.hidden_records(self.engine.view()) if self.counter else ()
 
     # Loads in another thread. Background work, which reads what is seldom used, always does this.
 
@@ -373,4 +397,4 @@ class RecordReader:
         return TABLES if self.hints.has_any() else TABLES[:1]
 
     def _join(self, bucket_id: bytes, owned: Record, held: Record) -> Record:
-        return owned.merge_own(held, may_be_latest=self.may_keep_latest(bucket_id))
+        return owned.merge_own(held, may_be_latest=self.buckets.may_keep_latest(bucket_id))

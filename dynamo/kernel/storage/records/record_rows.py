@@ -24,8 +24,6 @@ from __future__ import annotations
 import msgspec
 
 from dynamo.errors import Corrupt
-from dynamo.features.versioning import restored_bytes, version_counts
-from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import (
@@ -119,7 +117,7 @@ def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
 
 
 def decode_owned(row: bytes, data: bytes) -> Record:
-    """Return the owned record in a row. That of a corrupt one is empty."""
+    """Return the owned record in a row, or `EMPTY` if the row is corrupt."""
     kept = decode(RECORDS, row, data)
     return EMPTY if kept.is_corrupt else kept.record
 
@@ -269,15 +267,5 @@ def _index(
         actor_epochs.request_recount(txn)
     else:
         bucket_sizes.count_change(effects.sizes, bucket_id, key, old, new)
-    _count_version(txn, bucket_id, key, old or EMPTY, new)
-
-
-def _count_version(
-    txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
-) -> None:
-    """Update the counts that only buckets with versioning have."""
-    count, (name, is_companion, _) = version_counts.read_count(txn, bucket_id), key.partition(b"\0")
-    if (count is not None or is_companion) and name and (version_id := version_id_of(key.decode())):
-        file = version_counts.FileReader(txn, decode_owned, bucket_id, name)
-        version_counts.note_change(txn, count, file, version_id, old, new)
-        restored_bytes.note_change(txn, file, version_id, old, new)
+    if effects.counter is not None:
+        effects.counter.count_change(txn, bucket_id, key, old or EMPTY, new)

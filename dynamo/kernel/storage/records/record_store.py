@@ -6,7 +6,7 @@ Their Deferreds fire when the data is on disk, and the node's memory agrees with
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -40,6 +40,7 @@ from dynamo.kernel.storage.records.chunk_references import (
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.commit_summary import CommitSummary, WatermarkStore
+from dynamo.kernel.storage.records.hooks import CommitHook
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_jobs import (
@@ -71,28 +72,22 @@ log = make_logger()
 
 @attrs.define
 class RecordStore(RecordReader):
-    """The records of one node, and the callbacks that follow their changes."""
+    """The records of one node, and all that is kept in step with them."""
 
     committer: GroupCommitter
     chunks: Chunks
 
-    run_between_commits: Callable[[Callable[[], Any]], Deferred[Any]]
-    """Runs a blocking call on the committer's thread, between two commits."""
-
     observe: Callable[[int], None]
     """Called with the stamp of each version from another node, for the hybrid clock."""
-
-    key_index: KeyIndex
-    """An index of the owned keys by their position in the hash space."""
 
     merkle_index: MerkleIndex
     """The Merkle trees over the owned keys. Each commit updates them."""
 
-    deleted_buckets: Mapping[bytes, str]
-    """The names of deleted buckets, by bucket id. They take no new versions."""
+    key_index: KeyIndex = attrs.field(init=False)
+    """An index of the owned keys by their position in the hash space."""
 
-    count_corruption: Callable[[str], object]
-    """Called with "record" once for each row that is found corrupt, for metrics."""
+    hooks: list[CommitHook] = attrs.field(factory=list, init=False)
+    """Features add theirs before the node starts."""
 
     seen: WatermarkStore = attrs.field(factory=WatermarkStore)
     """The highest commit number seen of each other member."""
@@ -106,33 +101,26 @@ class RecordStore(RecordReader):
     uses: ChunkUses = attrs.field(factory=ChunkUses)
     """Chunks that uploads and downloads still need, although no record may refer to them."""
 
-    on_chunks_kept: Callable[[], None] = lambda: None
+    kept_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
     """Called when chunks may have been kept for one of the `uses`."""
-
-    expects_files: Callable[[bytes], bool] = lambda bucket_id: False
-    """Returns True if this node may still store files of this bucket under the id of an earlier,
-    deleted bucket with the same name."""
 
     crowded: dict[tuple[bytes, bytes], int] = attrs.field(factory=dict)
     """The bucket id and key of owned records with many versions, and how many they have. Records
     that did not change since the start are not included."""
 
-    now_ms: Callable[[], int] = lambda: 0
-    """Returns the time for the entries of logs. The committer's thread calls it."""
-
-    awaited: dict[bytes, Callable[[], None]] = attrs.field(factory=dict)
-    """By bucket id, a function that is called once, after the next change of an owned record."""
-
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
-    _closing: CommitSummary = attrs.field(init=False)
+    _summary: CommitSummary = attrs.field(init=False)
 
-    _turns: DeferredLock = attrs.field(factory=DeferredLock, init=False)
+    _discarding: DeferredLock = attrs.field(factory=DeferredLock, init=False)
     """Lets only one file at a time delete some of its chunks between two commits."""
 
     def __attrs_post_init__(self) -> None:
-        self._closing = CommitSummary(self.key_index, self.seen, self.now_ms)
-        self.committer.last_job = self._closing.close
+        super().__attrs_post_init__()
+        self.key_index = KeyIndex(self.engine.view())
+        self.seen.load(self.engine.view())
+        self._summary = CommitSummary(self.key_index, self.seen, self.hooks)
+        self.committer.last_job = self._summary.close
         self.reference_jobs = ReferenceJobs(
             self.submit,
             self.committer,
@@ -141,7 +129,7 @@ class RecordStore(RecordReader):
             self.preloader,
             self.watches,
             self.in_flight,
-            lambda bucket_id: bucket_id in self.deleted_buckets,
+            self.buckets,
         )
 
     # Writes.
@@ -177,8 +165,8 @@ class RecordStore(RecordReader):
         table, beside = (RECORDS, HELD) if owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            if bucket_id in self.deleted_buckets:
-                raise NoSuchBucket(self.deleted_buckets[bucket_id])
+            if bucket_id in self.buckets.gone:
+                raise NoSuchBucket(self.buckets.gone[bucket_id])
             known = old = load_for_write(txn, effects, table, bucket_id, key)
             other = load_for_write(txn, effects, beside, bucket_id, key)
             if other.has_history():
@@ -264,7 +252,7 @@ class RecordStore(RecordReader):
         merging = bucket_id, key, record, latest
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            if bucket_id in self.deleted_buckets:
+            if bucket_id in self.buckets.gone:
                 return record_jobs.hold_late(txn, effects, merging, target)
             return record_jobs.hold(txn, effects, self.chunks, merging, target)
 
@@ -290,7 +278,7 @@ class RecordStore(RecordReader):
         self, merging: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
     ) -> Record:
         effects.is_pulled = is_pulled
-        if merging[0] in self.deleted_buckets:
+        if merging[0] in self.buckets.gone:
             return record_jobs.merge_late(txn, effects, merging)
         return record_jobs.merge(txn, effects, self.chunks, merging)
 
@@ -319,9 +307,10 @@ class RecordStore(RecordReader):
             job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some)
             # In a commit of its own, it sees no references of a job that is undone later.
             commit = partial(self.engine.commit, [frees_space(job)])
-            outcomes = await self._turns.run(self.run_between_commits, commit)
+            outcomes = await self._discarding.run(self.run_between_commits, commit)
             self.free(self.uses.keep(sole_outcome(outcomes)))
-            self.on_chunks_kept()
+            for watcher in self.kept_watchers:
+                watcher()
 
     def free(self, digests: Sequence[bytes]) -> None:
         """Delete chunks that may be unused now, without waiting for it. A failure is logged."""
@@ -349,6 +338,10 @@ class RecordStore(RecordReader):
         return tuple([digest for digest in digests if not self.chunks.has(digest)])
 
     # Commits.
+
+    def run_between_commits(self, call: Callable[[], T]) -> Deferred[T]:
+        """Run a blocking call on the committer's thread, between two commits."""
+        return self.committer.between_commits(call)
 
     def resume(self) -> None:
         """Start a new actor epoch if the last process stopped while dots were reserved for other
@@ -385,9 +378,9 @@ class RecordStore(RecordReader):
         """
 
         def job(txn: Transaction) -> tuple[T, CommitEffects]:
-            effects = CommitEffects()
+            effects = CommitEffects(self.counter)
             result = work(txn, effects)
-            self._closing.add(txn, effects)
+            self._summary.add(txn, effects)
             return result, effects
 
         if frees_space:
@@ -398,10 +391,9 @@ class RecordStore(RecordReader):
         result, effects = outcome
         if effects.moved:
             self.merkle_index.apply(self.key_index.apply(effects.moved, self.engine.view))
-        if self.awaited:
-            for bucket_id, _, _, _ in effects.changed:
-                if bucket_id in self.awaited:
-                    self.awaited.pop(bucket_id)()
+        if effects.changed:
+            for hook in self.hooks:
+                hook.after_commit(effects.changed)
         if effects.hinted:
             self.hints.apply(effects)
         for bucket_id, key, versions in effects.crowded:
@@ -415,7 +407,8 @@ class RecordStore(RecordReader):
                 key=repr(key),
                 table=table,
             )
-            self.count_corruption("record")
+            for watcher in self.damage_watchers:
+                watcher.count_corruption("record")
             self.request_repair(bucket_id, key)
         if effects.released:
             self.reference_jobs.release(effects.released)

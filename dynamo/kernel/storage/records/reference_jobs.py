@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
+from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -57,8 +58,7 @@ class ReferenceJobs:
     preloader: Preloader
     watches: KeyWatches
     in_flight: WorkInFlight
-    is_deleted: Callable[[bytes], bool]
-    """Returns True for the id of a deleted bucket, which takes no new versions."""
+    buckets: BucketTable
 
     _left: list[int] = attrs.field(init=False)
     """The pending lists that an earlier process has left."""
@@ -114,7 +114,7 @@ class ReferenceJobs:
         self, place: Place, came: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
         """Return the chunks to count, as lists and in groups. Any thread may call this."""
-        if self.is_deleted(place[0]):
+        if place[0] in self.buckets.gone:
             return [], []
         view = self.engine.view()
         kept = [record_rows.look(view, table, *place).record for table in tables]

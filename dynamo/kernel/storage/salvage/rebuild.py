@@ -28,7 +28,6 @@ from operator import attrgetter
 import attrs
 
 from dynamo.errors import Corrupt
-from dynamo.features.feed.storage.logs import FEEDS
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY, Record
@@ -59,7 +58,7 @@ from dynamo.kernel.storage.row_codec import (
 )
 from dynamo.kernel.storage.salvage.inspection import read_catalog, sound_rows
 
-DERIVED = ("refs", tombstone_index.GRAVES, FEEDS)
+DERIVED = ("refs", tombstone_index.GRAVES, "feeds")
 """The tables that are not copied. The readers of feeds look at all files of a new log."""
 
 BATCH_ROWS = 4000

@@ -80,8 +80,8 @@ class DotReserver:
         actor epoch. The caller then waits for `renew` and tries again.
         """
         bucket_id, _ = place
-        if bucket_id in self.records.deleted_buckets:
-            raise NoSuchBucket(self.records.deleted_buckets[bucket_id])
+        if bucket_id in self.records.buckets.gone:
+            raise NoSuchBucket(self.records.buckets.gone[bucket_id])
         held, is_lost = self.records.read_replaced(*place, whole=False)
         min_counter, stamp = actor_epochs.min_dot(self.records.engine.view(), self.actor())
         known = held.merge(more or EMPTY, latest=latest)

@@ -76,7 +76,7 @@ class NodeState:
     """True while this node recovers data from other nodes. It has lost its disk, or it owns keys
     whose data it never had."""
 
-    on_refill: Callable[[], object] = lambda: None
+    refill_watchers: list[Callable[[], object]] = attrs.field(factory=list)
     """Called when such a recovery begins, also if an earlier one has not ended."""
 
     refills_coming: int = 0
@@ -193,7 +193,8 @@ class NodeState:
     def begin_refill(self) -> None:
         """Recover data from other nodes from now on. The caller stores that on disk."""
         self.refilling = True
-        self.on_refill()
+        for watcher in self.refill_watchers:
+            watcher()
 
     def end_refill(self) -> Deferred[None]:
         """Store that all lost data is recovered, unless another recovery is about to start."""

@@ -1,15 +1,15 @@
-"""Does the passes that count the files of buckets with versioning."""
+"""Counts the files of buckets with versioning, and the bytes of their restored versions."""
 
 from __future__ import annotations
 
 import attrs
 
-from dynamo.features.versioning import version_counts
+from dynamo.features.versioning import restored_bytes, version_counts
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_counts import VersionCount
-from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.model.formats.versions import version_id_of
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records.bucket_sizes import NO_FILES
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -19,11 +19,10 @@ REST_STEPS = 10
 
 
 @attrs.define(eq=False)
-class VersionCounting:
-    """Completes the counts of `dynamo.features.versioning.version_counts`."""
+class VersionCounter:
+    """The `FileCounter` of a node. Its steps are part of the task `census`."""
 
     records: RecordStore
-    buckets: BucketTable
     _waiting: list[tuple[bytes, bool]] = attrs.field(factory=list)
     """The ids of buckets, each with True if its pass has to begin anew."""
 
@@ -31,6 +30,32 @@ class VersionCounting:
     """The buckets whose count has disagreed with their size. That may be wrong as well."""
 
     _rest: int = 0
+
+    def count_change(
+        self, txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
+    ) -> None:
+        """Count the change of an owned record, if it is a version of a file with several."""
+        count = version_counts.read_count(txn, bucket_id)
+        name, is_companion, _ = key.partition(b"\0")
+        if (count is None and not is_companion) or not name:
+            return
+        if version_id := version_id_of(key.decode()):
+            file = version_counts.FileReader(txn, bucket_id, name)
+            version_counts.note_change(txn, count, file, version_id, old, new)
+            restored_bytes.note_change(txn, file, version_id, old, new)
+
+    def repeated_bytes(self, view: View) -> dict[bytes, int]:
+        """Return by bucket id the bytes of restored versions that count only once."""
+        counted = version_counts.list_counted(view)
+        return {each: restored_bytes.repeated_bytes(view, each) for each in counted}
+
+    def hidden_records(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
+        """Return `BucketSizesReply.hidden`."""
+        return tuple(
+            (bucket_id, max(count.hidden, count.passed_hidden), count.passed is None)
+            for bucket_id in version_counts.list_counted(view)
+            if (count := version_counts.read_count(view, bucket_id)) is not None
+        )
 
     async def step(self) -> bool:
         """Count some files. Return True if there are more."""
@@ -44,7 +69,7 @@ class VersionCounting:
         def advance(txn: Transaction, effects: CommitEffects) -> bool:
             count = version_counts.read_count(txn, bucket_id) or VersionCount()
             count = VersionCount(count.hidden) if is_anew else count
-            version_counts.advance(txn, record_rows.decode_owned, bucket_id, count)
+            version_counts.advance(txn, bucket_id, count)
             return count.passed is not None
 
         if await self.records.submit(advance, frees_space=True):
@@ -53,7 +78,8 @@ class VersionCounting:
 
     def _find_uncounted(self) -> list[tuple[bytes, bool]]:
         view, found = self.records.engine.view(), list[tuple[bytes, bool]]()
-        versioned = {i for i, each in self.buckets.by_id.items() if versioning_of(each.properties)}
+        buckets = self.records.buckets.by_id
+        versioned = {i for i, each in buckets.items() if versioning_of(each.properties)}
         wanted = versioned.union(version_counts.list_counted(view))
         sizes = self.records.bucket_sizes() if wanted else {}
         for bucket_id in sorted(wanted):

@@ -1,0 +1,29 @@
+"""Builds the feed of one node."""
+
+from __future__ import annotations
+
+from dynamo.features.feed.reading import FeedReader
+from dynamo.features.feed.responder import FeedResponder
+from dynamo.features.feed.trimming import LogTrimming
+from dynamo.features.feed.waiting import Waiters
+from dynamo.kernel.assembly.kernel import Kernel
+
+
+class Feed:
+    """The parts of the feed. `keep_seconds` is the time for which a reader may stay away."""
+
+    def __init__(self, kernel: Kernel, keep_seconds: float) -> None:
+        storage, clock, keep_ms = (
+            kernel.storage,
+            kernel.cluster.agreed_clock,
+            round(keep_seconds * 1000),
+        )
+        self.reader = FeedReader(kernel.coordinator, keep_ms, Waiters(kernel.env.reactor))
+        self.responder = FeedResponder(
+            kernel.cluster.view,
+            storage.records,
+            kernel.replica.read_dependencies,
+            storage.hybrid,
+            clock,
+        )
+        self.trimming = LogTrimming(storage.records, storage.buckets, keep_ms, clock)

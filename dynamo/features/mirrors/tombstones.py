@@ -1,0 +1,25 @@
+"""Keeps the tombstones that a mirror has made, because an older offer may still be on its way."""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.features.feed.rules.copies import is_deleted_since
+from dynamo.features.feed.rules.listening import KEEP_S, is_listened
+from dynamo.features.mirrors.rules.offers import is_copied_delete
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.storage.bucket_table import BucketTable
+
+
+@attrs.frozen
+class CopiedDeletes:
+    """The `TombstoneKeeper` of mirrors."""
+
+    buckets: BucketTable
+
+    def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
+        """Return True for a recent delete by a mirror, unless the bucket's feed sets the time."""
+        bucket = self.buckets.by_id.get(bucket_id)
+        if not is_copied_delete(tombstone) or (bucket and is_listened(bucket.properties, now_ms)):
+            return False
+        return is_deleted_since(key, tombstone, now_ms - int(KEEP_S * 1000))

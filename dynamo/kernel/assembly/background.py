@@ -1,0 +1,173 @@
+"""Builds the background tasks of the kernel, and takes those of features."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from random import Random
+
+from dynamo.kernel.assembly.cluster import ClusterParts
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.replica import ReplicaParts
+from dynamo.kernel.assembly.storage import StorageParts
+from dynamo.kernel.background.moved_state import MovedState, StateSources
+from dynamo.kernel.background.runner import Runner
+from dynamo.kernel.background.task import Task
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.rebalance.cleanup import Cleanup
+from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
+from dynamo.kernel.rebalance.hint_transfer import HintTransfer
+from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
+from dynamo.kernel.rebalance.partition_pull import PartitionPuller
+from dynamo.kernel.repair.anti_entropy import AntiEntropy
+from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
+from dynamo.kernel.repair.chunk_sweep import ChunkSweep
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.repair.hinted_handoff import HintedHandoff
+from dynamo.kernel.repair.index_maintenance import IndexMaintenance
+from dynamo.kernel.repair.index_retention import IndexRetention
+from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.repair.packing import Packing
+from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.repair.scrub import Scrubber
+from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, TombstoneKeeper
+from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.settings import Settings
+
+
+class BackgroundTasks:
+    """All background tasks of a node, and the runner that steps them after `start`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        env: Environment,
+        storage: StorageParts,
+        cluster: ClusterParts,
+        replica: ReplicaParts,
+        bucket_changes: BucketCoordinator,
+    ) -> None:
+        self._clock, self._storage, self._cluster = env.reactor, storage, cluster
+        self._of_features: list[Task] = []
+        self._tombstone_keepers: list[TombstoneKeeper] = []
+        self._moved_state: list[MovedState] = []
+        self.admission = replica.admission
+        self.runner = Runner(env.reactor, replica.admission, self)
+        context = RepairContext(cluster.view, replica.tree_responder, storage.records.in_flight)
+        # The tasks that compare partitions must not look more seldom than they are due.
+        look_s = min(1.0, settings.repair.interval / 4)
+        self._build_repair(settings, env, replica, context, bucket_changes, look_s)
+        self._build_rebalance(replica, context, look_s)
+        self._build_disk_care(settings, env, bucket_changes, look_s)
+
+    def add(
+        self,
+        *tasks: Task,
+        tombstone_keepers: Iterable[TombstoneKeeper] = (),
+        moved_state: Iterable[MovedState] = (),
+    ) -> None:
+        """Take the background work of features. Call this before `start`."""
+        self._of_features += tasks
+        self._tombstone_keepers += tombstone_keepers
+        self._moved_state += moved_state
+
+    def start(self) -> None:
+        """Start all tasks. Operators see them in this order."""
+        for task in (
+            self.hinted_handoff,
+            self.index_maintenance,
+            ChunkSweep(self._storage.records),
+            Packing(self._storage.records),
+            IndexRetention(self._storage.records),
+            self.anti_entropy,
+            self.disk_recovery,
+            self.transfer,
+            self.bucket_cleanup,
+            self.tombstone_collector,
+            self.cleanup,
+            *self._of_features,
+            self.corruption_repair,
+            self.scrub,
+        ):
+            self.runner.add(task)
+        self._cluster.view.watch_members(self.runner.member_changed)
+        self._cluster.view.watch_ring(self.runner.ring_changed)
+
+    def is_member(self) -> bool:
+        """Return True if this node has joined the cluster, and serves."""
+        return self._cluster.view.joined
+
+    def is_crowded(self) -> bool:
+        """Return True if this node has more work queued than it can send or commit in one batch.
+
+        Queues to unhealthy members do not count, because they are long for another reason.
+        """
+        view, queues = self._cluster.view, self._cluster.client.filled
+        return self._storage.committer.is_overflowing or any(
+            queue.is_overflowing and view.is_healthy(queue.peer) for queue in queues
+        )
+
+    def moving(self) -> TransferReport:
+        """Return how far this node is with copying the data that it will own."""
+        transfer, now = self.transfer, self._clock.seconds()
+        progress = transfer.copy_progress(now)
+        whys = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
+        told = f"{self._cluster.view.name}: {' '.join(whys)}" if whys else ""
+        return TransferReport(tuple(transfer.transfers(now)), progress, told)
+
+    def _build_repair(
+        self,
+        settings: Settings,
+        env: Environment,
+        replica: ReplicaParts,
+        context: RepairContext,
+        bucket_changes: BucketCoordinator,
+        look_s: float,
+    ) -> None:
+        """Build the tasks that make the copies of a file equal, and forget deletes."""
+        view, agreed_clock, clock = self._cluster.view, self._cluster.agreed_clock, self._clock
+        records, buckets, rng = self._storage.records, self._storage.buckets, env.dice()
+        isolated = IsolatedFiles(view, records, buckets, agreed_clock, bucket_changes)
+        self.hinted_handoff = HintedHandoff(
+            view, records, buckets, isolated, self._storage.node_state, clock, env.journal.tell
+        )
+        new_owners = replica.read_dependencies.new_owners
+        self.anti_entropy = AntiEntropy(
+            context, settings.repair.interval, look_s, clock, rng, new_owners, self._sources()
+        )
+        self.bucket_cleanup = BucketCleanup(records, buckets, isolated)
+        dice = Random(rng.randbytes(16))
+        self.tombstone_collector = TombstoneCollector(
+            view, records, buckets, clock, dice, agreed_clock, self._tombstone_keepers
+        )
+
+    def _build_rebalance(
+        self, replica: ReplicaParts, context: RepairContext, look_s: float
+    ) -> None:
+        """Build the tasks that bring partitions to their owners, and take them from others."""
+        cluster, node_state, clock = self._cluster, self._storage.node_state, self._clock
+        puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
+        self.disk_recovery = DiskRecovery(puller, node_state, look_s)
+        progress = RecoveryProgress(cluster.view.name)
+        self.transfer = OwnershipTransfer(
+            PartitionPuller(context, progress, clock, self._sources(), moves=True),
+            HintTransfer(context, clock),
+            cluster.ring_changes,
+            replica.read_dependencies,
+        )
+        self.cleanup = Cleanup(context, node_state, clock)
+
+    def _build_disk_care(
+        self, settings: Settings, env: Environment, bucket_changes: BucketCoordinator, look_s: float
+    ) -> None:
+        """Build the tasks that look after this node's own disk."""
+        view, records, clock = self._cluster.view, self._storage.records, self._clock
+        self.index_maintenance = IndexMaintenance(records, look_s)
+        self.corruption_repair = repair = CorruptionRepair(
+            view, records, clock, bucket_changes.defaults, env.metrics, env.journal.tell
+        )
+        rate, interval = settings.repair.scrub_bytes_per_second, settings.repair.scrub_interval
+        self.scrub = Scrubber(records, repair, clock, env.metrics, rate, interval)
+
+    def _sources(self) -> StateSources:
+        return StateSources(self._cluster.view, self._moved_state)

@@ -1,0 +1,45 @@
+"""Background tasks and a node that a test makes up, for the real runner."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from twisted.internet.task import Clock
+
+from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.background.runner import Runner
+from dynamo.kernel.background.task import Task
+
+
+class ScriptedTask(Task):
+    """A task with the given step. `more` replaces attributes and methods of `Task`."""
+
+    busy_s = 0.0
+
+    def __init__(self, name: str, step: Callable[[], Awaitable[bool]], **more: Any) -> None:
+        self.name, self._step = name, step
+        assert all(each == "idle_s" or hasattr(Task, each) for each in more)
+        vars(self).update(more)
+
+    async def step(self) -> bool:
+        return await self._step()
+
+
+class ScriptedNode:
+    """A node that is a member and has short queues, until the test says otherwise."""
+
+    joined, crowded = True, False
+
+    def is_member(self) -> bool:
+        return self.joined
+
+    def is_crowded(self) -> bool:
+        return self.crowded
+
+
+def make_runner(
+    clock: Clock, admission: AdmissionControl | None = None, node: ScriptedNode | None = None
+) -> Runner:
+    """Return a runner without tasks."""
+    return Runner(clock, admission or AdmissionControl(), node or ScriptedNode())
