@@ -1,40 +1,16 @@
 """The errors that several parts of this package use, grouped by who can do something about them.
 
     DynamoError
-    ├── CallersFault        the request is wrong, and sending it again does not help
-    │   ├── BadRequest          an invalid name, number, header, context or body
-    │   ├── AccessDenied        the client may not do this, or has not proved who it is
-    │   ├── NoSuchBucket, NoSuchFile
-    │   ├── BucketExists, BucketLocked, FileExists
-    │   ├── PreconditionFailed  a condition that does not hold for the file
-    │   ├── Replaced            a repeated request whose result was replaced since
-    │   ├── PositionExpired     a position in a feed from which a reader cannot go on
-    │   ├── NoSuchMember, NoSuchKey
-    │   ├── Refused             a change of the ring that is not possible now
-    │   ├── TooLarge            more bytes than this node accepts
-    │   ├── TooManyVersions     more concurrent versions of a file than allowed
-    │   ├── TooManyBuckets      more buckets of one access key, or of all, than allowed
-    │   ├── SettingsFull        more settings and rights of buckets than allowed
-    │   ├── BucketFull          more bytes in a bucket than it may have
-    │   ├── ConcurrentVersions  several versions where the request needs a single one
-    │   └── NotOffered          a valid request for something this store does not do
-    ├── Unavailable         the request is right, and may succeed later
-    │   ├── QuorumNotMet        too few replicas answered
-    │   ├── Overloaded          a queue or a budget is full
-    │   └── NotReady            this node cannot serve yet
-    ├── PeerFault           another node failed
-    │   ├── PeerUnreachable     it gave no answer
-    │   └── PeerBroke           its answer breaks the protocol
-    │       └── PeerRefused         it will never accept this operation
-    └── StorageFault        this node's disk failed
-        ├── StorageFull         it has no room
-        ├── MissingChunks       a record refers to chunks that are not on it
-        └── Corrupt             bytes on it do not match their digest or format
+    ├── CallersFault    the request is wrong, and sending it again does not help
+    ├── Unavailable     the request is right, and may succeed later
+    ├── PeerFault       another node failed
+    └── StorageFault    this node's disk failed
 
-Errors of a single part, such as a wrong configuration, are defined there. `code` is the word that
-clients can rely on, and `str(error)` is the text for people.
-`dynamo.http.errors` maps errors to HTTP statuses. `dynamo.kernel.wire.error_codec` sends them
-between nodes.
+An error that only one part or feature raises is defined there, as a subclass of one of these.
+Each class has its own code and status, so no table lists them. `str(error)` is the text for people.
+
+`dynamo.kernel.wire.error_codec` names the few errors that a node can act on when a peer sends them.
+Any other arrives as `PeerBroke`.
 """
 
 from __future__ import annotations
@@ -44,25 +20,48 @@ class DynamoError(Exception):
     """The base class of all errors that this package raises on purpose."""
 
     code = "internal"
+    """The word that clients can rely on."""
+
+    http_status: int | None = None
+    """None for an error that must never reach a client. If it does, it counts as a bug."""
+
+    http_headers: tuple[tuple[bytes, bytes], ...] = ()
+    """Headers that the answer with this error has in all APIs."""
 
 
 class CallersFault(DynamoError):
     """A request that cannot be carried out as it was sent."""
 
+    http_status = 400
+
 
 class BadRequest(CallersFault):
     """An invalid part of a request. `code` says which kind of part."""
 
-    def __init__(self, code: str, detail: str) -> None:
+    def __init__(self, code: str, detail: str, http_status: int = 400) -> None:
         super().__init__(detail)
-        self.code = code
+        self.code, self.http_status = code, http_status
+
+
+class ClientLeft(BadRequest):
+    """A change whose client has gone.
+
+    The client would not learn of the change, and may have sent a newer one through another node
+    since.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(
+            "client_left",
+            "The client closed the connection, or its sending side, before the change was made, so "
+            "nothing was changed. Keep both open until the answer arrives.",
+        )
 
 
 class AccessDenied(CallersFault):
     """A request that this client may not make. `code` says why."""
 
-    asks_for_password = False
-    """True if a browser should ask its user for a name and a password."""
+    http_status = 403
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -71,6 +70,7 @@ class AccessDenied(CallersFault):
 
 class NoSuchBucket(CallersFault):
     code = "no_such_bucket"
+    http_status = 404
 
     def __init__(self, bucket: str) -> None:
         super().__init__(f"There is no bucket named {bucket!r}.")
@@ -79,14 +79,23 @@ class NoSuchBucket(CallersFault):
 
 class NoSuchFile(CallersFault):
     code = "no_such_file"
+    http_status = 404
 
     def __init__(self, bucket: str, key: str) -> None:
         super().__init__(f"Bucket {bucket!r} has no file named {key!r}.")
         self.bucket, self.key = bucket, key
 
 
+class NoSuchVersion(CallersFault):
+    """The id of a version that an existing file does not have."""
+
+    code = "no_such_version"
+    http_status = 404
+
+
 class BucketExists(CallersFault):
     code = "bucket_exists"
+    http_status = 409
 
     def __init__(self, bucket: str) -> None:
         super().__init__(f"A bucket named {bucket!r} already exists.")
@@ -115,6 +124,7 @@ class SettingsFull(CallersFault):
     """
 
     code = "settings_full"
+    http_status = 507
 
     def __init__(self, whose: str) -> None:
         super().__init__(
@@ -128,6 +138,7 @@ class BucketFull(CallersFault):
     """A file that would make a bucket larger than its `max_bytes`."""
 
     code = "bucket_full"
+    http_status = 507
 
     def __init__(self, bucket: str, max_bytes: int) -> None:
         super().__init__(
@@ -137,6 +148,7 @@ class BucketFull(CallersFault):
 
 class BucketLocked(CallersFault):
     code = "bucket_locked"
+    http_status = 409
 
     def __init__(self, bucket: str) -> None:
         super().__init__(
@@ -148,6 +160,7 @@ class BucketLocked(CallersFault):
 
 class FileExists(CallersFault):
     code = "file_exists"
+    http_status = 409
 
     def __init__(self, bucket: str, key: str) -> None:
         super().__init__(
@@ -160,12 +173,14 @@ class PreconditionFailed(CallersFault):
     """A condition of a request, such as `If-Match`, that does not hold for the file."""
 
     code = "precondition_failed"
+    http_status = 412
 
 
 class Replaced(CallersFault):
     """A repeated request that was carried out before and whose result was replaced since."""
 
     code = "replaced"
+    http_status = 409
 
     def __init__(self) -> None:
         super().__init__(
@@ -174,27 +189,9 @@ class Replaced(CallersFault):
         )
 
 
-class PositionExpired(CallersFault):
-    """A position in a feed from which a reader cannot go on. `why` is a sentence."""
-
-    code = "position_expired"
-
-    def __init__(self, why: str) -> None:
-        super().__init__(
-            f"{why} Begin again with after=0, which reports all files that are there. Take the "
-            "others for deleted."
-        )
-
-
-class NoSuchKey(CallersFault):
-    code = "no_such_key"
-
-    def __init__(self, key_id: str) -> None:
-        super().__init__(f"There is no access key {key_id!r}.")
-
-
 class NoSuchMember(CallersFault):
     code = "no_such_member"
+    http_status = 404
 
     def __init__(self, member: str) -> None:
         super().__init__(f"The ring has no member named {member!r}.")
@@ -203,6 +200,8 @@ class NoSuchMember(CallersFault):
 
 class Refused(CallersFault):
     """A change of the ring that is not possible now. `code` says why, the text also what to do."""
+
+    http_status = 409
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -213,6 +212,7 @@ class TooLarge(CallersFault):
     """A body, a field or a batch, named by `what`, with more than `limit` bytes."""
 
     code = "too_large"
+    http_status = 413
 
     def __init__(self, what: str, limit: int) -> None:
         super().__init__(f"The {what} is larger than the {limit} bytes this node accepts.")
@@ -223,6 +223,7 @@ class TooManyVersions(CallersFault):
     """A write that would add a version to a file with `count` concurrent versions."""
 
     code = "too_many_versions"
+    http_status = 409
 
     def __init__(self, count: int) -> None:
         super().__init__(
@@ -233,26 +234,17 @@ class TooManyVersions(CallersFault):
         self.count = count
 
 
-class ConcurrentVersions(CallersFault):
-    """A change of a file's tags or rights while the file has several concurrent versions."""
-
-    code = "concurrent_versions"
-
-    def __init__(self, bucket: str, key: str, count: int) -> None:
-        super().__init__(
-            f"{key!r} in bucket {bucket!r} has {count} concurrent versions. Write the file anew "
-            "first, which replaces them."
-        )
-
-
 class NotOffered(CallersFault):
     """A valid request for something that this store does not do."""
 
     code = "not_implemented"
+    http_status = 501
 
 
 class Unavailable(DynamoError):
     """An operation that the cluster cannot do now, but perhaps later."""
+
+    http_status = 503
 
 
 class QuorumNotMet(Unavailable):
@@ -289,6 +281,7 @@ class PeerFault(DynamoError):
     """A failure of another node, which `peer` names."""
 
     code = "peer_fault"
+    http_status = 503
 
     def __init__(self, peer: str, detail: str) -> None:
         super().__init__(f"{peer}: {detail}")
@@ -327,10 +320,12 @@ class StorageFault(DynamoError):
     """An operation that this node's disk could not do."""
 
     code = "storage_fault"
+    http_status = 500
 
 
 class StorageFull(StorageFault):
     code = "storage_full"
+    http_status = 507
 
     def __init__(self, detail: str = "This node's disk is full.") -> None:
         super().__init__(detail)

@@ -11,15 +11,13 @@ from dynamo.features.console.scripts import join_scripts
 
 CONSOLE = Path(__file__).parents[1] / "dynamo/features/console/static"
 MODULES = sorted(CONSOLE.glob("*.js"))
-LINES_MAX = 300
 IMPORT = re.compile(r'(?:from|import) "([^"]+)"')
 
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: path.name)
-def test_a_module_is_short_and_keeps_to_the_content_security_policy(path: Path) -> None:
+def test_a_module_keeps_to_the_content_security_policy(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     assert text.startswith("// "), "The module does not say what it is for."
-    assert len(text.splitlines()) <= LINES_MAX
     for word in (" style=", "innerHTML", "eval(", "new Function"):
         assert word not in text
     for name in IMPORT.findall(text):

@@ -24,7 +24,6 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from functools import lru_cache
 
 from dynamo.errors import BadRequest
-from dynamo.features.deliveries.rules.addresses import DELIVERY_HEADER
 from dynamo.http.request_head import SAFE_METHODS, RequestHead
 
 Guard = Callable[[RequestHead], None]
@@ -35,6 +34,9 @@ HOSTS_MAX = 1000
 
 FROM_PAGES = frozenset((b"origin", b"sec-fetch-site"))
 """The headers in which a browser names the page that asks."""
+
+DELIVERY_HEADER = b"x-dynamo-delivery"
+"""Marks a request that a node sends to an address that a user has chosen."""
 
 _OF_STRANGERS = FROM_PAGES | {DELIVERY_HEADER}
 _OWN_SITE = frozenset((b"same-origin", b"none"))
@@ -57,7 +59,7 @@ def only_members(head: RequestHead) -> None:
     _refuse_delivery(head)
     for name in _SENT_BY_BROWSERS:
         if name in head.fields:
-            raise BadRequest("other_site", "This port is for other nodes, not for web pages.")
+            raise BadRequest("other_site", "This port is for other nodes, not for web pages.", 403)
 
 
 def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
@@ -81,7 +83,9 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
             return
         _refuse_delivery(head)
         if _asked_by_other_site(head.fields, sent, known):
-            raise BadRequest("other_site", "A web page of another site may not change anything.")
+            raise BadRequest(
+                "other_site", "A web page of another site may not change anything.", 403
+            )
 
     return check
 
@@ -117,7 +121,9 @@ def _refuse_delivery(head: RequestHead) -> None:
     """Refuse the request of a webhook or a mirror. Its sender does not know all ports of members,
     and this port might trust it because of its address."""
     if DELIVERY_HEADER in head.fields:
-        raise BadRequest("misdirected", "Webhooks and mirrors may not call this port of a node.")
+        raise BadRequest(
+            "misdirected", "Webhooks and mirrors may not call this port of a node.", 421
+        )
 
 
 def _text(value: bytes) -> str:
@@ -129,7 +135,7 @@ def _require_port(host: str, other_ports: Container[str]) -> None:
     port = _PORT.search(host)
     if port is not None and port[0] in other_ports:
         raise BadRequest(
-            "misdirected", f"The request is for port {port[0][1:]}, which serves another API."
+            "misdirected", f"The request is for port {port[0][1:]}, which serves another API.", 421
         )
 
 
@@ -138,6 +144,7 @@ def _misdirected(host: str) -> BadRequest:
         "misdirected",
         f"This node does not answer to the host name {_PORT.sub('', host)!r}. "
         "If it should, add the name to `advertise.names` in its configuration.",
+        421,
     )
 
 
@@ -150,7 +157,7 @@ def require_json(fields: Mapping[bytes, bytes]) -> None:
     kind = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
     from_browser = not FROM_PAGES.isdisjoint(fields)
     if from_browser and kind != b"application/json":
-        raise BadRequest("bad_content_type", "Send JSON with Content-Type: application/json.")
+        raise BadRequest("bad_content_type", "Send JSON with Content-Type: application/json.", 415)
 
 
 def _is_own(host: str, names: frozenset[str]) -> bool:

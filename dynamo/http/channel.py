@@ -583,7 +583,9 @@ class Channel(ResponseChannel):
 
     def _act_on_deadline(self) -> None:
         """Act on a deadline that has passed. What is late depends on the state."""
-        silence = BadRequest("request_timeout", "The rest of the request did not come in time.")
+        silence = BadRequest(
+            "request_timeout", "The rest of the request did not come in time.", 408
+        )
         if self._state is HEAD:
             if self._partial is not None:
                 self._refuse_bytes(silence)

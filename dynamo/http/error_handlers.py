@@ -1,7 +1,7 @@
 """The error handlers that all APIs share. They come after those of the route's own app.
 
 As in any Klein app they are tried in their order, and an error that one raises goes to the next.
-`dynamo.http.errors` has the status of each error, and the formats of the forms and of `/v1`.
+`dynamo.http.errors` has the formats of the forms and of `/v1`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The body of a request, as a `dynamo.kernel.coordinator.requests.ByteSource`.
+"""The body of a request, as a `ByteSource`.
 
 - `BufferedBody` is a small body that is complete before the handler runs.
 - `StreamingBody` is a large body that arrives while the handler reads it. The client is paused if
@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.spool import SLOT_BYTES, Slot, Spool
-from dynamo.kernel.coordinator.requests import ByteSource
+from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
 
 UNREAD_MAX = 64 * 1024

@@ -105,7 +105,7 @@ class _Seen:
         self.lines += 1
         if self.lines > FIELDS_MAX:
             raise BadRequest(
-                "headers_too_large", f"The request has more than {FIELDS_MAX} header lines."
+                "headers_too_large", f"The request has more than {FIELDS_MAX} header lines.", 431
             )
         name = name.lower()
         earlier = self.fields.get(name)
@@ -192,9 +192,9 @@ class Partial:
             return True
         if len(data) > BYTES_MAX:
             if data.find(b"\r\n", 0, BYTES_MAX) < 0:
-                raise BadRequest("uri_too_long", f"The URI is longer than {BYTES_MAX} bytes.")
+                raise BadRequest("uri_too_long", f"The URI is longer than {BYTES_MAX} bytes.", 414)
             detail = f"The request's head is larger than {BYTES_MAX} bytes."
-            raise BadRequest("headers_too_large", detail)
+            raise BadRequest("headers_too_large", detail, 431)
         if self._in_target:
             line, end, rest = more.partition(b"\r")
             self._in_target = not end

@@ -16,12 +16,11 @@ from twisted.python.failure import Failure
 from werkzeug.exceptions import NotFound
 from werkzeug.routing import Map, MapAdapter
 
-from dynamo.errors import Overloaded
+from dynamo.errors import ClientLeft, Overloaded
 from dynamo.http import error_handlers
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.routes import ApiRoutes, Rest
-from dynamo.kernel.coordinator.client_left import require_client
 
 AccessCheck = Callable[[Request, str, Mapping[str, str]], Awaitable[None] | None]
 """Raises `AccessDenied` unless the client of a request may use this route with these variables.
@@ -104,11 +103,12 @@ class Router:
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
         """Raise an error if the request must not be served. The result is that of `AccessCheck`."""
-        if request.method not in SAFE_METHODS and not request.route.startswith(PEER_ROUTES):
+        is_change = request.method not in SAFE_METHODS and not request.route.startswith(PEER_ROUTES)
+        if is_change and request.has_client_left(OLD_S):
             # This process may have been stopped with the request in its socket. The client may
             # have made newer changes through another node since. A peer only sends requests
             # that do no harm when they are late.
-            require_client(partial(request.has_client_left, OLD_S))
+            raise ClientLeft
         return self._check_access(request, request.route, arguments) if self._check_access else None
 
 

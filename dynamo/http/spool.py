@@ -17,21 +17,23 @@ from typing import IO, TypeVar
 
 import attrs
 from blake3 import blake3
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded
-from dynamo.features.encryption.rules import CONTENT_KEY_BYTES, NO_NONCE, crypt_from
-from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.runtime.byte_source import PIECE_BYTES
 from dynamo.runtime.worker_threads import Run
 
 T = TypeVar("T")
 
-SLOT_BYTES = CHUNK_BYTES
+SLOT_BYTES = PIECE_BYTES
 """Bytes that one upload can have in the file."""
 
 SLOTS_MAX = 1024
 """Uploads that can wait in the file. Further ones stay in memory."""
+
+KEY_BYTES = 32
 
 
 @attrs.define(eq=False)
@@ -62,7 +64,7 @@ class Spool:
         assert sum(map(len, pieces)) <= SLOT_BYTES
         if not self._free:
             return None
-        slot = Slot(self._free.pop(), self._random_bytes(CONTENT_KEY_BYTES))
+        slot = Slot(self._free.pop(), self._random_bytes(KEY_BYTES))
         try:
             if self._file is None:
                 self._file = tempfile.TemporaryFile(dir=self._folder)  # noqa: SIM115
@@ -109,8 +111,13 @@ class Spool:
         return result
 
 
+def _crypt(slot: Slot, data: bytes) -> bytes:
+    """Encrypt or decrypt with AES in counter mode. A key is used once, so it needs no nonce."""
+    return Cipher(algorithms.AES(slot.key), modes.CTR(bytes(16))).encryptor().update(data)
+
+
 def _write(file: int, slot: Slot, pieces: Sequence[bytes]) -> None:
-    data = crypt_from(slot.key, NO_NONCE)(b"".join(pieces))
+    data = _crypt(slot, b"".join(pieces))
     slot.size, slot.digest = len(data), blake3(data).digest()
     if os.pwrite(file, data, slot.number * SLOT_BYTES) < len(data):
         raise OSError("The disk is full.")
@@ -121,4 +128,4 @@ def _read(file: int, slot: Slot) -> bytes | None:
         data = os.pread(file, slot.size, slot.number * SLOT_BYTES)
     except OSError:
         return None
-    return crypt_from(slot.key, NO_NONCE)(data) if blake3(data).digest() == slot.digest else None
+    return _crypt(slot, data) if blake3(data).digest() == slot.digest else None

@@ -9,8 +9,8 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import NotReady
-from dynamo.http.errors import Answer, NoSuchTask, json_answer
+from dynamo.errors import CallersFault, NotReady
+from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
@@ -20,6 +20,18 @@ from dynamo.ops.processes import Processes
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import refuse_unheeded
 from dynamo.text.phrases import spoken_names
+
+
+class NoSuchTask(CallersFault):
+    """A name that no background task has. `known` has the names of all tasks."""
+
+    code = "no_such_task"
+    http_status = 404
+
+    def __init__(self, name: str, known: tuple[str, ...]) -> None:
+        super().__init__(
+            f"There is no background task {name!r}. The tasks are: {', '.join(known)}."
+        )
 
 
 class _Work(msgspec.Struct):

@@ -127,10 +127,12 @@ class RangeNotSatisfiable(CallersFault):
     """A range that contains no byte of the file, which has `size` bytes."""
 
     code = "unsatisfiable_range"
+    http_status = 416
 
     def __init__(self, size: int) -> None:
         super().__init__(f"The range lies outside the file, which has {size} bytes.")
         self.size = size
+        self.http_headers = ((b"Content-Range", b"bytes */%d" % size),)
 
 
 def parse_range(header: str, size: int) -> tuple[int, int] | None:

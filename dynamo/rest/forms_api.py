@@ -39,12 +39,7 @@ from dynamo.http.request import AuditNote, Request
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import (
-    ByteSource,
-    RequestOptions,
-    Upload,
-    WriteResult,
-)
+from dynamo.kernel.coordinator.requests import RequestOptions, Upload, WriteResult
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.bucket import BucketProperties
@@ -88,6 +83,7 @@ from dynamo.rest.write_headers import (
     read_stored,
     refuse_unheeded,
 )
+from dynamo.runtime.byte_source import ByteSource
 
 Fields = Mapping[str, bytes]
 

@@ -22,6 +22,7 @@ from dynamo.errors import (
     BucketFull,
     BucketLocked,
     NoSuchFile,
+    NoSuchVersion,
     PreconditionFailed,
     Replaced,
     SettingsFull,
@@ -30,7 +31,7 @@ from dynamo.errors import (
 )
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.browser_guard import require_json
-from dynamo.http.errors import Answer, NoSuchVersion, answer_error, json_answer
+from dynamo.http.errors import Answer, answer_error, json_answer
 from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes

@@ -16,7 +16,7 @@ from dynamo import __version__
 from dynamo.errors import DynamoError, NoSuchBucket
 from dynamo.features.access.route_rights import FOR_BROWSERS, need_of
 from dynamo.http.error_json import FailureJson, ProblemDocument
-from dynamo.http.errors import JSON, PROBLEM, STATUSES, status_of
+from dynamo.http.errors import JSON, PROBLEM
 from dynamo.http.openapi.operation import (
     Body,
     Named,
@@ -215,11 +215,8 @@ def _explain(
     """Return a text with the codes of these errors for each of their statuses."""
     codes: dict[int, list[str]] = {}
     for error in errors:
-        if isinstance(error, type):
-            status = next(STATUSES[kind] for kind in error.__mro__ if kind in STATUSES)
-            codes.setdefault(status, []).append(_name_and_meaning(error))
-        else:
-            codes.setdefault(status_of(error) or 500, []).append(f"`{error.code}`: {error}")
+        text = _name_and_meaning(error) if isinstance(error, type) else f"`{error.code}`: {error}"
+        codes.setdefault(error.http_status or 500, []).append(text)
     return {
         status: "\n\n".join(filter(None, [common.get(status), *codes[status]])) for status in codes
     }

@@ -21,20 +21,22 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from dynamo.errors import BadRequest, NotOffered, TooLarge
-from dynamo.features.access.rules.signature_v4 import UNSIGNED
 from dynamo.http.openapi.operation import Named, about
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
-from dynamo.kernel.coordinator.requests import ByteSource, Upload
+from dynamo.kernel.coordinator.requests import Upload
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX, refuse_conditional_write
 from dynamo.rest.reading.digests import CheckedBody, Claim, decode_digest
 from dynamo.rest.reading.metadata import STORED, read_meta
+from dynamo.runtime.byte_source import ByteSource
 
 Fields = Mapping[bytes, bytes]
 """Header values by lower-case name."""
 
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
+UNSIGNED = b"UNSIGNED-PAYLOAD"
+"""Stands in X-Amz-Content-SHA256 in place of a digest."""
 
 _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
@@ -144,7 +146,9 @@ def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
             "bad_header", f"{_title(name)} is not supported here. Supported are: {listed}."
         )
     if name == b"content-encoding":
-        raise BadRequest("bad_encoding", "Send the body of this request without Content-Encoding.")
+        raise BadRequest(
+            "bad_encoding", "Send the body of this request without Content-Encoding.", 415
+        )
     advice = ". Send X-Dynamo-Meta-NAME instead" if b"meta-" in name else ""
     raise NotOffered(f"{_title(name)} is not supported here{advice}.")
 

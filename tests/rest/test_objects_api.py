@@ -21,7 +21,7 @@ from dynamo.errors import (
     QuorumNotMet,
     StorageFull,
 )
-from dynamo.http.errors import PROBLEM_TYPE, STATUSES, status_of
+from dynamo.http.errors import PROBLEM_TYPE, status_of
 from dynamo.kernel.coordinator.requests import RequestOptions
 from tests.support.examples import examples
 from tests.support.fake_coordinator import FakeCoordinator, client_site
@@ -498,17 +498,16 @@ def test_unknown_paths_are_not_found(client: Client, path: str) -> None:
 
 
 def test_every_error_has_a_status() -> None:
-    """An error class without an entry has the status of its base class. Errors that end the start
-    of a node never reach a client."""
+    """Errors that end the start of a node never reach a client."""
     at_start = (
         "dynamo.config.schema",
         "dynamo.http.certificates",
         "dynamo.kernel.storage.directory.identity",
     )
-    pending: list[type[BaseException]] = [DynamoError]
+    pending: list[type[DynamoError]] = [DynamoError]
     while pending:
         kind = pending.pop()
         pending += kind.__subclasses__()
         if kind is not DynamoError and kind.__module__ not in at_start:
-            assert any(base in STATUSES for base in kind.__mro__), kind
+            assert kind.http_status is not None, kind
     assert status_of(RuntimeError()) is None

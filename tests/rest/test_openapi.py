@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from dynamo.http.errors import STATUS_OF_CODE, STATUSES
 from dynamo.http.openapi.operation import description_of
 from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT
@@ -79,10 +78,11 @@ def test_a_client_that_has_the_document_does_not_get_it_again(node: S3Cluster) -
     assert node.ask("GET", "/openapi.json", headers=known, port=API_PORT).status == 304
 
 
-def test_the_reference_explains_each_status_of_an_error() -> None:
+def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
     rows = re.findall(r"^\| (\d{3}(?:, \d{3})*) \|", (ROOT / "docs/API.md").read_text(), re.M)
     explained = {int(status) for row in rows for status in row.split(", ")}
-    assert explained == {401, *STATUSES.values(), *STATUS_OF_CODE.values()}
+    told = {int(status) for each in operations(document).values() for status in each["responses"]}
+    assert explained == {405, *(status for status in told if status >= 400)}
 
 
 @pytest.mark.parametrize("examples", [6, pytest.param(100, marks=pytest.mark.long)])

@@ -42,6 +42,8 @@ AN_ACCESS_KEY = "an access key"
 LOOK_AGAIN_S = 0.2
 """Seconds after which a slow upload looks again if its key has the file of somebody else."""
 
+_ASK_FOR_PASSWORD = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
+
 _WORDS: dict[str, str] = {
     "see": "see this bucket",
     "read": "read this file",
@@ -160,8 +162,8 @@ class Gate:
             return self._check(client, need, request, arguments)
         except AccessDenied as denied:
             # Only after status 401 does a browser ask its user for another name and password.
-            is_unknown = denied.code != "access_denied"
-            denied.asks_for_password = is_unknown and route.startswith(FOR_BROWSERS)
+            if denied.code != "access_denied" and route.startswith(FOR_BROWSERS):
+                denied.http_status, denied.http_headers = 401, (_ASK_FOR_PASSWORD,)
             raise
 
     def _check(

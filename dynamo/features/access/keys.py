@@ -19,8 +19,8 @@ from dynamo.errors import (
     AccessDenied,
     BadRequest,
     BucketExists,
+    CallersFault,
     NoSuchBucket,
-    NoSuchKey,
     NotReady,
     Replaced,
 )
@@ -39,6 +39,14 @@ ID_CHARS = 20
 """Characters of a key's id after the mark."""
 RIGHTS_MAX = 1000
 """Rights that one key may have in a bucket. Each request of the key looks at all of them."""
+
+
+class NoSuchKey(CallersFault):
+    code = "no_such_key"
+    http_status = 404
+
+    def __init__(self, key_id: str) -> None:
+        super().__init__(f"There is no access key {key_id!r}.")
 
 
 @attrs.frozen

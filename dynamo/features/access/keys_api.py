@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest, NoSuchKey, Replaced, SettingsFull
-from dynamo.features.access.keys import AccessKeys
+from dynamo.errors import AccessDenied, BadRequest, Replaced, SettingsFull
+from dynamo.features.access.keys import AccessKeys, NoSuchKey
 from dynamo.features.access.rules.entries import RIGHTS, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
 from dynamo.http.errors import Answer, json_answer

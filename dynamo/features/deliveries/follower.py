@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from dynamo.errors import DynamoError, PositionExpired
+from dynamo.errors import DynamoError
 from dynamo.features.deliveries.progress import DeliveryProgress, ProgressRecord
 from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
 from dynamo.features.deliveries.rules.deliveries import KEYS_SHOWN, Delivery, DeliveryStatus
@@ -26,7 +26,7 @@ from dynamo.features.deliveries.targets import (
     FilesFailed,
 )
 from dynamo.features.deliveries.work import RunningWork
-from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed
+from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed, PositionExpired
 from dynamo.log import make_logger
 
 WAIT_S = 60.0

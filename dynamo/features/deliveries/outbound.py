@@ -24,10 +24,10 @@ from dynamo.config.schema import Proxies
 from dynamo.features.deliveries.dialing import Dialer
 from dynamo.features.deliveries.exchange import ClosedEarly, Patience, TargetAnswer, TargetExchange
 from dynamo.features.deliveries.routes import Route, explain_refusal
-from dynamo.features.deliveries.rules.addresses import DELIVERY_HEADER
 from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.deliveries.trust import TargetTrust
+from dynamo.http.browser_guard import DELIVERY_HEADER
 from dynamo.text.urls import TargetUrl, parse_url
 
 ANSWER_BYTES_MAX = 64 * 1024

@@ -8,8 +8,8 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import AccessDenied, BadRequest, PositionExpired
-from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed
+from dynamo.errors import AccessDenied, BadRequest
+from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed, PositionExpired
 from dynamo.features.versioning.api import bucket_name
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Named, about, describe

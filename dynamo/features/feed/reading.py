@@ -12,10 +12,16 @@ from twisted.internet.defer import DeferredSemaphore
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import NotOffered, NotReady, PositionExpired
+from dynamo.errors import NotOffered, NotReady
 from dynamo.features.feed.looking import PATIENCE_S, Looker
 from dynamo.features.feed.messages import FeedRead, FeedReadReply
-from dynamo.features.feed.rules.changes import EVERYTHING, PAGE_MAX, Change, ChangePage
+from dynamo.features.feed.rules.changes import (
+    EVERYTHING,
+    PAGE_MAX,
+    Change,
+    ChangePage,
+    PositionExpired,
+)
 from dynamo.features.feed.rules.listening import LISTENED, listened_until_ms
 from dynamo.features.feed.rules.orders import take_orders
 from dynamo.features.feed.rules.page import MemberNews, PageWork

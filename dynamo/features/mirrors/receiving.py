@@ -39,7 +39,7 @@ from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, ByteSource, Upload
+from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
@@ -48,6 +48,7 @@ from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
 from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker, split_marker
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
 from dynamo.kernel.model.record import Context, Version
+from dynamo.runtime.byte_source import ByteSource
 
 UPLOADS_MAX = 1000
 """Uploads of one file among which that of a content is looked for."""

@@ -11,7 +11,7 @@ from math import inf
 import attrs
 import msgspec
 
-from dynamo.errors import BadRequest, NoSuchFile
+from dynamo.errors import BadRequest, NoSuchFile, NoSuchVersion
 from dynamo.features.restore.rules import Keeping
 from dynamo.features.restore.work import (
     RestoredFile,
@@ -20,7 +20,7 @@ from dynamo.features.restore.work import (
     require_versioning,
 )
 from dynamo.features.versioning.api import bucket_name
-from dynamo.http.errors import Answer, NoSuchVersion, json_answer
+from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
-from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NotReady, StorageFault
+from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.encryption.service import key_kind, require_allowed
 from dynamo.features.lifecycle.rules import expiry_of
@@ -26,7 +26,6 @@ from dynamo.features.restore.rules import FilePast, Finding, Keeping
 from dynamo.features.s3.tag_rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, written_ms
-from dynamo.http.errors import NoSuchVersion
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult

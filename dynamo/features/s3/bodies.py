@@ -22,9 +22,9 @@ import msgspec
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.features.s3.checksums import HEADER, SIZES, encoded, new_checksum
 from dynamo.features.s3.errors import S3Error
-from dynamo.kernel.coordinator.requests import ByteSource
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.rest.reading.digests import CheckedBody, Checksum, Claim, decode_digest
+from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Run
 
 LINE_BYTES_MAX = 1024

@@ -14,10 +14,10 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.http.browser_guard import HOSTS_MAX
 from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
 from dynamo.http.request import Request
-from dynamo.kernel.coordinator.requests import ByteSource
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
+from dynamo.runtime.byte_source import ByteSource
 
 _NOT_IN_BUCKETS = re.compile(r"[/\x00-\x1f\x7f]")
 

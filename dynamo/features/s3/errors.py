@@ -8,14 +8,12 @@ from dynamo.errors import (
     AccessDenied,
     BadRequest,
     BucketExists,
-    BucketFull,
     CallersFault,
     DynamoError,
     NoSuchBucket,
     NoSuchFile,
     NotOffered,
     PreconditionFailed,
-    SettingsFull,
     StorageFull,
     TooLarge,
     TooManyBuckets,
@@ -106,7 +104,7 @@ def code_of(error: BaseException) -> tuple[int, str]:
         return status, _BAD_REQUEST_CODES.get(error.code, "InvalidArgument")
     if isinstance(error, TooLarge):
         return 400, "EntityTooLarge"
-    if isinstance(error, BucketFull | SettingsFull):
+    if isinstance(error, CallersFault) and status == 507:
         return 403, "QuotaExceeded"  # Clients would repeat a request after a status of 500 or more.
     for kind in type(error).__mro__:
         if kind in _CODES:

@@ -17,11 +17,12 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import WRITES, S3Store, etag_of, stored_meta, unsupported
 from dynamo.features.webhooks.rules.webhooks import MADE_BY
 from dynamo.http.request_body import read_all
-from dynamo.kernel.coordinator.requests import ByteSource, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
 from dynamo.rest.parameters import read_attempt
 from dynamo.rest.reading.conditions import OF_WRITES, admit_condition, quote_tags
 from dynamo.rest.reading.digests import Claim, decode_digest
+from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from dynamo.errors import ConcurrentVersions, NoSuchFile, NotReady
+from dynamo.errors import CallersFault, NoSuchFile, NotReady
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody, StoredBody
 from dynamo.kernel.coordinator.client_left import SOON_S, never_leaves, require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -20,6 +20,19 @@ from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.notes import least_stamp
 from dynamo.kernel.model.formats.versions import NULL, record_key
 from dynamo.kernel.model.record import Record, Version
+
+
+class ConcurrentVersions(CallersFault):
+    """A change of a file's tags or rights while the file has several concurrent versions."""
+
+    code = "concurrent_versions"
+    http_status = 409
+
+    def __init__(self, bucket: str, key: str, count: int) -> None:
+        super().__init__(
+            f"{key!r} in bucket {bucket!r} has {count} concurrent versions. Write the file anew "
+            "first, which replaces them."
+        )
 
 
 async def change_notes(

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.errors import ClientLeft, DynamoError, NotReady
 
 SOON_S = 2.0
 """Seconds after a read for which a change may depend on it."""
@@ -27,17 +27,9 @@ def never_leaves() -> bool:
 
 
 def require_client(client_left: Callable[[], bool]) -> None:
-    """Raise `BadRequest` if the client has gone.
-
-    The client would not learn of the change, and may have sent a newer one through another node
-    since.
-    """
+    """Raise `ClientLeft` if the client has gone."""
     if client_left():
-        raise BadRequest(
-            "client_left",
-            "The client closed the connection, or its sending side, before the change was made, so "
-            "nothing was changed. Keep both open until the answer arrives.",
-        )
+        raise ClientLeft
 
 
 def require_recent_read(

@@ -7,7 +7,7 @@ The HTTP APIs translate requests into these types and results back into HTTP.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Literal, Protocol
+from typing import Literal
 
 import attrs
 import msgspec
@@ -15,21 +15,7 @@ import msgspec
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Context, Record, Version
-
-
-class ByteSource(Protocol):
-    """A request body that is read while it arrives."""
-
-    @property
-    def length(self) -> int | None:
-        """Return the announced length in bytes, or None if the client did not announce it."""
-
-    async def read(self, size: int) -> bytes:
-        """Return the next `size` bytes, fewer at the end of the body, and b"" after it.
-
-        The client can send more only while somebody reads, so a slow reader slows the client down.
-        Raises `BadRequest("incomplete_body")` if the client stopped before the end.
-        """
+from dynamo.runtime.byte_source import ByteSource
 
 
 class RequestOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,7 +14,7 @@ from typing import Protocol
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.coordinator.requests import ByteSource
+from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Run
 
 LARGE_BYTES = 128 * 1024

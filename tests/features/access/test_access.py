@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket, NoSuchKey
+from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import Gate
-from dynamo.features.access.keys import AccessKeys, NewKey
+from dynamo.features.access.keys import AccessKeys, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import make_link

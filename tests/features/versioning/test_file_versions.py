@@ -11,10 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
-from dynamo.errors import ConcurrentVersions, NoSuchFile, QuorumNotMet, Replaced
+from dynamo.errors import NoSuchFile, QuorumNotMet, Replaced
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
-from dynamo.features.versioning.version_changes import change_notes, remove_version
+from dynamo.features.versioning.version_changes import (
+    ConcurrentVersions,
+    change_notes,
+    remove_version,
+)
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
 from dynamo.kernel.coordinator.writes import WriteCoordinator

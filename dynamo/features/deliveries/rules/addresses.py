@@ -6,9 +6,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 IpAddress = IPv4Address | IPv6Address
 
-DELIVERY_HEADER = b"x-dynamo-delivery"
-"""The header by which a node knows that a request comes from a webhook or a mirror."""
-
 
 def read_ip(host: str) -> IpAddress | None:
     """Return the IP address that a host stands for, or None if it is a name.

@@ -6,6 +6,7 @@ from typing import Literal, Protocol
 
 import msgspec
 
+from dynamo.errors import CallersFault
 from dynamo.kernel.model.record import Version
 
 EVERYTHING = "0"
@@ -13,6 +14,19 @@ EVERYTHING = "0"
 
 PAGE_MAX = 1000
 """Changes on one page."""
+
+
+class PositionExpired(CallersFault):
+    """A position in a feed from which a reader cannot go on. `why` is a sentence."""
+
+    code = "position_expired"
+    http_status = 410
+
+    def __init__(self, why: str) -> None:
+        super().__init__(
+            f"{why} Begin again with after=0, which reports all files that are there. Take the "
+            "others for deleted."
+        )
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):

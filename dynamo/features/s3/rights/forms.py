@@ -20,10 +20,10 @@ from dynamo.features.s3.errors import DECLARATION, XML, S3Error
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import child_text, element, parse
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.requests import ByteSource
 from dynamo.kernel.model.names import decode_text
 from dynamo.rest.multipart_form import Form, FormPart, multipart_boundary, read_field
 from dynamo.rest.reading.conditions import OF_WRITES
+from dynamo.runtime.byte_source import ByteSource
 
 PARTS_MAX = 100
 """Fields that a form may have."""
