@@ -15,7 +15,7 @@ take a part for the whole. If the client disconnects, the handler is cancelled.
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -24,12 +24,12 @@ from twisted.web.http import Request as WebRequest
 from twisted.web.http_headers import Headers
 
 from dynamo.http.errors import Answer
+from dynamo.http.openapi.operation import UNDESCRIBED, RouteDescription
 from dynamo.http.port import NO_BODY, Port
 from dynamo.http.query import parse_query
 from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
-from dynamo.rest.client_rights import EVERYTHING, RequestAccess
 
 NOTHING = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
@@ -47,6 +47,37 @@ class AuditNote(msgspec.Struct, frozen=True):
 
     is_change: bool = False
     """True if this changes access, buckets or the ring, and not only files."""
+
+
+class Identity:
+    """The client of a request, as a `dynamo.http.gate.Gate` has found it.
+
+    The defaults are those of a port without a gate. `dynamo.rest.client_rights` adds what the
+    client may do with buckets and files.
+    """
+
+    kind: Literal["everybody", "nobody", "key", "admin", "metrics"] = "everybody"
+    """The kind of client: "everybody" if no client needs a key, "nobody" if this one has none."""
+
+    key_id = ""
+    """The client's access key, "" if it has none."""
+
+    is_limited = False
+    """True if this client has to prove its rights."""
+
+    is_provisional = False
+    """True if a handler must ask `confirm` just before it changes something."""
+
+    def confirm(self) -> None:
+        """Raise `AccessDenied` if the client has lost its key, its token or a right since it asked.
+
+        A client can send a body so slowly that it has lost its right when the body is complete. And
+        a request for a bucket that does not exist is allowed, so that its client learns this.
+        Another client may have made the bucket since.
+        """
+
+
+EVERYBODY = Identity()
 
 
 class Request(WebRequest):
@@ -68,8 +99,11 @@ class Request(WebRequest):
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
 
-    access: RequestAccess = EVERYTHING
-    """The rights of the client."""
+    description: RouteDescription = UNDESCRIBED
+    """The description that stands at the route."""
+
+    access: Identity = EVERYBODY
+    """The client, as the gate has found it."""
 
     audit_note: AuditNote | None = None
     """Remarks for the audit log, if the path does not tell enough."""

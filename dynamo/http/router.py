@@ -18,14 +18,11 @@ from werkzeug.routing import Map, MapAdapter
 
 from dynamo.errors import ClientLeft, Overloaded
 from dynamo.http import error_handlers
+from dynamo.http.gate import Gate
+from dynamo.http.openapi.operation import description_of
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.routes import ApiRoutes, Rest
-
-AccessCheck = Callable[[Request, str, Mapping[str, str]], Awaitable[None] | None]
-"""Raises `AccessDenied` unless the client of a request may use this route with these variables.
-
-If the result is not None, the check is complete only when it has been awaited."""
 
 OLD_S = 2.0
 """Age in seconds from which a request is old for any route. The routes that store files are more
@@ -52,10 +49,8 @@ class Router:
     class itself decodes the path before it is matched, and fails if the Host header is unusual.
     """
 
-    def __init__(
-        self, apps: tuple[ApiRoutes, ...], check_access: AccessCheck | None = None
-    ) -> None:
-        self._check_access = check_access
+    def __init__(self, apps: tuple[ApiRoutes, ...], gate: Gate | None = None) -> None:
+        self._gate = gate
         self._apps = apps
         self._routes = _join_routes(tuple([app.url_map for app in apps]))
 
@@ -97,19 +92,20 @@ class Router:
             # Werkzeug would drop the slash. A proxy that forbids a path would let this through.
             raise NotFound
         rule, arguments = self._routes.match(path, method, return_rule=True)
-        request.route = rule.rule
         index, endpoint = rule.endpoint
-        return self._apps[index], endpoint, arguments
+        app = self._apps[index]
+        request.route, request.description = rule.rule, description_of(app.endpoints[endpoint])
+        return app, endpoint, arguments
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
-        """Raise an error if the request must not be served. The result is that of `AccessCheck`."""
+        """Raise an error if the request must not be served. The result is that of `Gate.check`."""
         is_change = request.method not in SAFE_METHODS and not request.route.startswith(PEER_ROUTES)
         if is_change and request.has_client_left(OLD_S):
             # This process may have been stopped with the request in its socket. The client may
             # have made newer changes through another node since. A peer only sends requests
             # that do no harm when they are late.
             raise ClientLeft
-        return self._check_access(request, request.route, arguments) if self._check_access else None
+        return None if self._gate is None else self._gate.check(request, arguments)
 
 
 async def _run_after(checked: Awaitable[None], run: Callable[[], Any]) -> Any:

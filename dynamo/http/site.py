@@ -17,14 +17,15 @@ from twisted.internet.protocol import ServerFactory
 
 from dynamo.http.channel import Audit, Channel
 from dynamo.http.connections import Connections
+from dynamo.http.gate import Gate
 from dynamo.http.port import ErrorFormat, Observer, Port, Waited
 from dynamo.http.request import Request
-from dynamo.http.router import AccessCheck, Router
+from dynamo.http.router import Router
 from dynamo.http.routes import ApiRoutes
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 
-__all__ = ["AccessCheck", "ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "site"]
+__all__ = ["ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "site"]
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
@@ -71,7 +72,7 @@ class Site(Port, ServerFactory):
 def site(
     *apps: ApiRoutes,
     reactor: Any,
-    check_access: AccessCheck | None = None,
+    gate: Gate | None = None,
     budget: MemoryBudget | None = None,
     connections: Connections | None = None,
     pauses: PauseDetector | None = None,
@@ -79,11 +80,11 @@ def site(
 ) -> Site:
     """Return a factory that serves `apps` on one port. `settings` are fields of `Site` and `Port`.
 
-    Without `check_access`, everybody may use every route. Without `budget` and `connections`, the
+    Without a `gate`, everybody may use every route. Without `budget` and `connections`, the
     port has limits of its own. Without `pauses`, every request counts as fresh.
     """
     return Site(
-        router=Router(apps, check_access),
+        router=Router(apps, gate),
         reactor=reactor,
         budget=budget or MemoryBudget(reactor),
         connections=connections or Connections(reactor),

@@ -13,12 +13,13 @@ from twisted.internet.task import deferLater
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue
 from dynamo.config.first_start import Preparation
-from dynamo.features.access.gate import Gate, without_operators
+from dynamo.features.access.gate import WithoutOperators
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
+from dynamo.http.gate import Gate
 from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.routes import ApiRoutes
-from dynamo.http.site import AccessCheck, Site
+from dynamo.http.site import Site
 from dynamo.kernel.assembly.limits import SharedLimits
 
 
@@ -77,11 +78,11 @@ def client_sites(
     and `s3` is None if the node does not serve S3.
     """
     sites, guard = [], guard_api(config)
-    check: AccessCheck | None = None if gate is None else gate.check
+    check: Gate | None = gate
     if config.listen.admin is not None:
         admin = sharing.serve_clients(apis, *observers, guard, check)
         sites.append((config.listen.admin, admin))
-        check = without_operators(check)
+        check = WithoutOperators(check)
     sites.append((config.listen.api, sharing.serve_clients(apis, *observers, guard, check)))
     if config.listen.s3 is not None and s3 is not None:
         sites.append((config.listen.s3, sharing.serve_s3(s3, *observers, guard_buckets(config))))

@@ -15,7 +15,7 @@ from dynamo.config.first_start import Preparation
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.audit_log import AuditLog
 from dynamo.features.access.credentials import Credentials
-from dynamo.features.access.gate import Gate, find_file
+from dynamo.features.access.gate import Gate
 from dynamo.features.access.keys import AccessKeys
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.setup import AccessSetup, tell_cluster
@@ -240,7 +240,7 @@ def _build_gate(kernel: Kernel, preparation: Preparation, keys: AccessKeys) -> G
         config.cluster.metrics_token,
         requires_tls=bool(preparation.certificate_secrets),
     )
-    find, share = partial(find_file, kernel.coordinator), config.limits.key_share
+    find, share = kernel.coordinator, config.limits.key_share
     return Gate(credentials, kernel.storage.buckets, kernel.cluster.view, share, find)
 
 

@@ -16,6 +16,7 @@ from twisted.internet.error import CannotListenError
 
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
+from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.multicore.other_parts import keep_note
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.optional_tls import OptionalTls
@@ -116,7 +117,10 @@ class Node(Service):
             *features.routes(),
             *self._ops.routes(),
         )
-        apis = (*apps, OpenApi(apps, env.in_thread, is_open=not features.asks_for_keys).app)
+        apis = (
+            *apps,
+            OpenApi(apps, env.in_thread, CredentialSchemes(is_open=not features.asks_for_keys)).app,
+        )
         s3 = None if self.config.listen.s3 is None else features.s3()
         observers = env.metrics.request_answered, kernel.replica.admission.request_waited
         sites = client_sites(self.config, kernel.limits, observers, features.gate, apis, s3)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import mimetypes
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Literal
 
 import msgspec
@@ -53,6 +53,7 @@ from dynamo.kernel.model.names import (
     encode_segment,
 )
 from dynamo.kernel.model.record import Context
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.multipart_form import (
     Form,
     FormPart,
@@ -175,6 +176,7 @@ class FormsApi:
     @app.route("/create/bucket/", methods=["POST"])
     @describe(
         "Forms",
+        needs="form",
         headers=RETRY,
         body=_either_form(_BucketForm),
         answers={200: _Success},
@@ -184,7 +186,7 @@ class FormsApi:
         """Create a bucket."""
         name = _bucket(await _read(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
-        request.access.require_making(name)
+        rights_of(request).require_making(name)
         properties = BucketProperties(owner=request.access.key_id)
         node, _ = await self._coordinator.create_bucket(
             name, properties, attempt=read_attempt(request), client_left=request.has_client_left
@@ -194,6 +196,7 @@ class FormsApi:
     @app.route("/delete/bucket/", methods=["POST"])
     @describe(
         "Forms",
+        needs="form",
         headers=RETRY,
         body=_either_form(_BucketForm),
         answers={200: _Success},
@@ -203,7 +206,7 @@ class FormsApi:
         """Delete a bucket with all its files."""
         name = _bucket(await _read(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
-        await self._require(request, "DeleteBucket", name)
+        await rights_of(request).look_and_require("DeleteBucket", name)
         node, _ = await self._coordinator.delete_bucket(
             name, attempt=read_attempt(request), client_left=request.has_client_left
         )
@@ -212,6 +215,7 @@ class FormsApi:
     @app.route("/create/file/", methods=["POST"])
     @describe(
         "Forms",
+        needs="form",
         headers=RETRY,
         body={_MULTIPART: _CreateForm},
         answers={200: _Written},
@@ -224,6 +228,7 @@ class FormsApi:
     @app.route("/update/file/", methods=["POST"])
     @describe(
         "Forms",
+        needs="form",
         headers=RETRY,
         body={_MULTIPART: _UpdateForm},
         answers={200: _Written},
@@ -236,6 +241,7 @@ class FormsApi:
     @app.route("/delete/file/", methods=["POST"])
     @describe(
         "Forms",
+        needs="form",
         headers=RETRY,
         body=_either_form(_DeleteForm),
         answers={200: _Success},
@@ -246,7 +252,7 @@ class FormsApi:
         fields = await _read(request)
         bucket, key = _bucket_and_key(fields)
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
-        await self._require(request, "DeleteObject", bucket, key)
+        await rights_of(request).look_and_require("DeleteObject", bucket, key)
         request.foreground = True
         context = await self._context(fields, bucket, key)
         written = await self._coordinator.delete(
@@ -255,7 +261,7 @@ class FormsApi:
             context=context,
             options=_OPTIONS,
             expect="present",
-            condition=request.access.guard_of(bucket, key),
+            condition=rights_of(request).guard_of(bucket, key),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
@@ -264,6 +270,7 @@ class FormsApi:
     @app.route("/read/file/", methods=["POST"])
     @describe(
         "Forms",
+        needs="form",
         body=_either_form(_FileForm),
         answers={200: _FoundFile},
         errors=(NoSuchBucket, NoSuchFile),
@@ -272,7 +279,7 @@ class FormsApi:
         """Get the context, the vector clocks and the URL of a file."""
         bucket, key = _bucket_and_key(await _read(request))
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
-        await self._require(request, "read", bucket, key)
+        await rights_of(request).look_and_require("read", bucket, key)
         request.foreground = True
         found = await self._coordinator.get(bucket, key, options=_OPTIONS)
         if not found.record.siblings():
@@ -289,6 +296,7 @@ class FormsApi:
     @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
     @describe(
         "Forms",
+        needs="read",
         headers=READ_HEADERS,
         answers=describe_content({**FOUND, **_SIBLINGS}),
         errors=(NoSuchFile, *READ_ERRORS),
@@ -311,7 +319,7 @@ class FormsApi:
         if len(live) > 1:
             headers.append((b"X-Dynamo-Siblings", b"%d" % len(live)))
         newest = live[0]
-        request.access.require_stored(name, path, newest)
+        rights_of(request).require_stored(name, path, newest)
         kind = newest.content_type
         if not kind or kind == UNTYPED:
             kind = _guess_type(
@@ -320,7 +328,11 @@ class FormsApi:
         return await serve_version(request, self._coordinator, found, newest, kind, headers)
 
     @app.route("/status/", methods=["GET", "POST"])
-    @describe("Forms", answers={200: Returned(_MEMBERS, "The state of each node, by name.")})
+    @describe(
+        "Forms",
+        needs="any key",
+        answers={200: Returned(_MEMBERS, "The state of each node, by name.")},
+    )
     async def get_status(self, request: Request) -> Answer:
         """List the nodes, and say which are up."""
         return _answer(dict(self._status()))
@@ -377,7 +389,7 @@ class FormsApi:
         upload: Upload,
     ) -> WriteResult:
         bucket, key = _bucket_and_key(fields)
-        await self._require(request, "write", bucket, key)
+        await rights_of(request).look_and_require("write", bucket, key)
         context: Context | None = {}
         if expect == "present":
             context = await self._context(fields, bucket, key)
@@ -388,7 +400,7 @@ class FormsApi:
             context=context,
             options=_OPTIONS,
             expect=expect,
-            condition=request.access.guard_of(bucket, key),
+            condition=rights_of(request).guard_of(bucket, key),
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
@@ -399,22 +411,13 @@ class FormsApi:
         Otherwise anybody could fill the disk of this node with files that are refused in the end.
         """
         if "name" in fields and "bucket" in fields:
-            await self._require(request, "write", *_bucket_and_key(fields))
-        elif not request.access.can_store():
+            await rights_of(request).look_and_require("write", *_bucket_and_key(fields))
+        elif not rights_of(request).can_store():
             raise AccessDenied(
                 "no_credentials" if request.access.kind == "nobody" else "access_denied",
                 "Send the fields 'name' and 'bucket' before a large file. They can only come later "
                 "with an access key that may store files in some bucket.",
             )
-
-    async def _require(self, request: Request, action: str, bucket: str, key: str = "") -> None:
-        """Raise `AccessDenied` unless the client may do this. This node may learn of the bucket."""
-        if request.access.is_limited:
-            with suppress(NoSuchBucket):
-                await self._coordinator.find_bucket(bucket)
-            if action in ("write", "DeleteObject"):
-                await request.access.look_at_file(bucket, key)
-        request.access.require(action, bucket, key)
 
     async def _context(self, fields: Fields, bucket: str, key: str) -> Context | None:
         token = fields.get("context")

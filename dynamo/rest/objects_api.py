@@ -45,7 +45,7 @@ from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
-from dynamo.rest.client_rights import stored_rights
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import decode_body
 from dynamo.rest.object_response import (
     COORDINATOR,
@@ -256,17 +256,18 @@ class ObjectsApi:
     # Buckets.
 
     @app.route("/v1/buckets", methods=["GET"])
-    @describe("Buckets", answers={200: _Buckets})
+    @describe("Buckets", needs="any key", answers={200: _Buckets})
     async def list_buckets(self, request: Request) -> Answer:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
-        buckets = [b for b in await self._coordinator.list_buckets() if request.access.sees(b)]
+        buckets = [b for b in await self._coordinator.list_buckets() if rights_of(request).sees(b)]
         totals = await self._coordinator.count_files(buckets)
         return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
     @describe(
         "Buckets",
+        needs="make bucket",
         headers=RETRY,
         body=_BucketChange,
         answers={
@@ -288,7 +289,7 @@ class ObjectsApi:
 
         def has_left() -> bool:
             # Another client may have made the bucket since the first check.
-            request.access.require_making(name)
+            rights_of(request).require_making(name)
             return request.has_client_left()
 
         node, made, new = await self._coordinator.put_bucket(
@@ -302,7 +303,7 @@ class ObjectsApi:
         return json_answer(_bucket_json(made), 201 if new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
-    @describe("Buckets", answers={200: _CountedBucket})
+    @describe("Buckets", needs="see bucket", answers={200: _CountedBucket})
     async def get_bucket(self, request: Request, bucket: str) -> Answer:
         """Get the properties and the size of a bucket."""
         name = decode_bucket(bucket)
@@ -313,6 +314,7 @@ class ObjectsApi:
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
     @describe(
         "Buckets",
+        needs="DeleteBucket",
         headers=RETRY,
         answers={204: Returned(None, "The bucket is gone.", COORDINATOR)},
         errors=(BucketLocked, Replaced),
@@ -328,7 +330,7 @@ class ObjectsApi:
         return Answer(204, [(b"X-Dynamo-Coordinator", header_value(host_of(node)))])
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
-    @describe("Files", query=_LIST_PARAMETERS, answers={200: _FilePage})
+    @describe("Files", needs="list", query=_LIST_PARAMETERS, answers={200: _FilePage})
     async def list_objects(self, request: Request, bucket: str) -> Answer:
         """List the files of a bucket."""
         name = decode_bucket(bucket)
@@ -350,6 +352,7 @@ class ObjectsApi:
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["PUT"])
     @describe(
         "Files",
+        needs="write",
         query=WRITE_OPTIONS,
         headers={**CONTEXT_HEADERS, **RETRY, **FILE_HEADERS},
         body={UNTYPED: Binary},
@@ -386,6 +389,7 @@ class ObjectsApi:
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
     @describe(
         "Files",
+        needs="DeleteObject",
         query=WRITE_OPTIONS,
         headers={**CONTEXT_HEADERS, **RETRY},
         answers={204: Returned(None, "The file is gone, or was not there.", NODES)},
@@ -412,6 +416,7 @@ class ObjectsApi:
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
     @describe(
         "Files",
+        needs="read",
         query=_GET_PARAMETERS,
         headers=READ_HEADERS,
         answers={
@@ -454,7 +459,7 @@ class ObjectsApi:
             return _choices(context_token(self._coordinator, found), live, headers)
         else:
             version = live[0]
-        request.access.require_stored(name, path, version)
+        rights_of(request).require_stored(name, path, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
         kind = version.content_type or UNTYPED
         return await serve_version(request, self._coordinator, found, version, kind, headers)
@@ -466,8 +471,7 @@ class ObjectsApi:
         wanted, options = given["version"], read_options(given)
         found = await self._coordinator.get(name, path, options=options, version_id=wanted)
         version = next(iter(found.record.siblings()), None)
-        rights = None if version is None else stored_rights(version)
-        request.access.require("GetObjectVersion", name, path, rights)
+        rights_of(request).require_old(name, path, version)
         if version is None or is_delete_marker(version):
             raise NoSuchVersion(f"The file has no version {wanted!r} with a content.")
         headers = [(b"X-Dynamo-Version", header_value(wanted))]

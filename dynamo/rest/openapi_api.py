@@ -15,7 +15,7 @@ from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import evaluate
-from dynamo.rest.openapi_document import build_document
+from dynamo.rest.openapi_document import Security, build_document
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.runtime.worker_threads import Run
 
@@ -24,19 +24,22 @@ class OpenApi:
     """The route `/openapi.json`, which describes `apps` and itself.
 
     `in_thread` runs a long computation outside the reactor's thread. The document is built there,
-    when the first client asks for it. `is_open` is True if clients need no key.
+    when the first client asks for it. Without `security` it names no credentials.
     """
 
     app = ApiRoutes()
 
-    def __init__(self, apps: Sequence[Klein], in_thread: Run, *, is_open: bool = False) -> None:
-        self._apps, self._in_thread, self._is_open = apps, in_thread, is_open
+    def __init__(
+        self, apps: Sequence[Klein], in_thread: Run, security: Security | None = None
+    ) -> None:
+        self._apps, self._in_thread, self._security = apps, in_thread, security
         self._building = DeferredLock()
         self._built: tuple[str, bytes] | None = None
 
     @app.route("/openapi.json", methods=["GET"])
     @describe(
         "Node",
+        needs="nothing",
         headers=UNLESS_KNOWN,
         answers={
             200: Returned({JSON.decode(): dict[str, Any]}, "OpenAPI 3.1.", VERSION_TAG),
@@ -56,7 +59,5 @@ class OpenApi:
 
     def _build(self) -> tuple[str, bytes]:
         """Return the ETag and the bytes of the document."""
-        body = msgspec.json.encode(
-            build_document([*self._apps, OpenApi.app], is_open=self._is_open)
-        )
+        body = msgspec.json.encode(build_document([*self._apps, OpenApi.app], self._security))
         return f'"{blake3(body).hexdigest(16)}"', body

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Protocol
 
 import attrs
 from klein import Klein
@@ -14,7 +14,6 @@ from werkzeug.routing import Rule
 
 from dynamo import __version__
 from dynamo.errors import DynamoError, NoSuchBucket
-from dynamo.features.access.route_rights import FOR_BROWSERS, need_of
 from dynamo.http.error_json import FailureJson, ProblemDocument
 from dynamo.http.errors import JSON, PROBLEM
 from dynamo.http.openapi.operation import (
@@ -27,7 +26,6 @@ from dynamo.http.openapi.operation import (
     description_of,
 )
 from dynamo.http.openapi.schemas import Schemas, for_clients
-from dynamo.http.openapi.security import SCHEMES, security_of
 from dynamo.rest.object_response import UNTYPED
 from dynamo.rest.parameters import BucketName, FileName
 
@@ -79,12 +77,21 @@ _ERROR_HEADERS: dict[int, Named] = {
 }
 _PATH = {"bucket": BucketName, "key": FileName}
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
-_UNDESCRIBED = RouteDescription("Node", {200: Returned()}, {}, {}, {}, None, (), {}, False)
 
 
-def build_document(apps: Iterable[Klein], *, is_open: bool = False) -> dict[str, Any]:
-    """Return the OpenAPI document with all routes of these apps. `is_open`: nobody needs a key."""
-    builder, paths = _Builder(is_open), dict[str, dict[str, Any]]()
+class Security(Protocol):
+    """The credentials that a gate takes. `dynamo.features.access.openapi` implements it."""
+
+    def schemes(self) -> dict[str, dict[str, Any]]:
+        """Return the security schemes of OpenAPI, by name."""
+
+    def requirements(self, needs: str) -> list[dict[str, list[str]]]:
+        """Return the credentials of which a route needs one. An empty entry stands for none."""
+
+
+def build_document(apps: Iterable[Klein], security: Security | None) -> dict[str, Any]:
+    """Return the OpenAPI document with all routes of these apps."""
+    builder, paths = _Builder(security), dict[str, dict[str, Any]]()
     for app in apps:
         for rule in _in_order(app):
             operations = builder.operations(rule, app.endpoints[rule.endpoint])
@@ -103,7 +110,7 @@ def build_document(apps: Iterable[Klein], *, is_open: bool = False) -> dict[str,
         "components": {
             "schemas": builder.schemas.finish(),
             "responses": dict(sorted(builder.shared.items())),
-            "securitySchemes": SCHEMES,
+            "securitySchemes": security.schemes() if security else {},
         },
     }
 
@@ -117,14 +124,14 @@ def _in_order(app: Klein) -> list[Rule]:
 class _Builder:
     """The operations of one document, and the components that they share."""
 
-    def __init__(self, is_open: bool) -> None:
-        self._is_open = is_open
+    def __init__(self, security: Security | None) -> None:
+        self._security = security
         self.schemas = Schemas()
         self.shared: dict[str, dict[str, Any]] = {}
 
     def operations(self, rule: Rule, handler: Callable[..., Any]) -> Iterator[tuple[str, Any]]:
         """Yield each method of a rule with its operation. Only the first has the plain name."""
-        route = description_of(handler) or _UNDESCRIBED
+        route = description_of(handler)
         summary, _, more = for_clients(handler.__doc__).partition("\n\n")
         methods = sorted(set(rule.methods or ()) - (set() if route.has_head else {"HEAD"}))
         for method in methods:
@@ -138,7 +145,7 @@ class _Builder:
                 "requestBody": route.body and self._request_body(route.body),
                 "responses": self._responses(rule.rule, method, route),
             }
-            security = security_of(need_of(method.encode(), rule.rule), self._is_open)
+            security = self._security.requirements(route.needs) if self._security else []
             yield method.lower(), {**_without_empty(operation), "security": security}
 
     def _parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
@@ -171,7 +178,7 @@ class _Builder:
     def _responses(self, path: str, method: str, route: RouteDescription) -> dict[str, Any]:
         is_problem = path == "/v1" or path.startswith("/v1/")
         body = {PROBLEM.decode(): ProblemDocument} if is_problem else FailureJson
-        common = _OF_ALL | (_OF_BROWSERS if path.startswith(FOR_BROWSERS) else {})
+        common = _OF_ALL | (_OF_BROWSERS if route.is_for_browsers else {})
         common |= {} if method in ("GET", "HEAD") else _OF_CHANGES
         errors = (NoSuchBucket, *route.errors) if "<bucket>" in path else route.errors
         own = {

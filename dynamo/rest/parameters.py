@@ -23,6 +23,7 @@ from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.conditions import Condition, with_guard
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import RETRY_KEY_BYTES
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.conditional_requests import is_tag_list, write_condition
 from dynamo.rest.reading.conditions import unquote_star
 
@@ -157,7 +158,7 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
     """
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
-        return request.access.guard_of(bucket, key)
+        return rights_of(request).guard_of(bucket, key)
     given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
     tags = [each for each in given if each is not None and each != "*"]
     if not all(map(is_tag_list, tags)):
@@ -165,8 +166,10 @@ def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
     if b"x-dynamo-context" in fields:
         raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
     if tags:
-        request.access.require("read", bucket, key)  # The answer tells something of the content.
-    return with_guard(write_condition(given[0], given[1]), request.access.guard_of(bucket, key))
+        rights_of(request).require(
+            "read", bucket, key
+        )  # The answer tells something of the content.
+    return with_guard(write_condition(given[0], given[1]), rights_of(request).guard_of(bucket, key))
 
 
 def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: Container[bytes]) -> None:

@@ -84,10 +84,10 @@ class Port:
             body_limit=1 << 30,
             budget=self.budget,
             connections=self.connections,
-            check_access=self._admit,
+            gate=self,
         )
 
-    def _admit(self, request: Request, route: str, arguments: object) -> None:
+    def check(self, request: Request, arguments: object) -> None:
         """Let the clients of an access key, whose id is in the query, use half of everything."""
         key_id = request.head.query.decode()
         if key_id:

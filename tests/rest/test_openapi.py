@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.http.openapi.operation import description_of
+from dynamo.http.openapi.operation import UNDESCRIBED, description_of
 from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT
 from tests.support.routes import find_apis
@@ -52,7 +52,8 @@ def test_each_route_is_in_the_document(document: Any) -> None:
 
 def test_each_route_is_described_and_has_a_name_of_its_own(document: Any) -> None:
     handlers = [each for api in find_apis() for each in api.app.endpoints.items()]
-    assert [name for name, each in handlers if not (description_of(each) and each.__doc__)] == []
+    assert [name for name, each in handlers if description_of(each) is UNDESCRIBED] == []
+    assert [name for name, each in handlers if not each.__doc__] == []
     names = [operation["operationId"] for operation in operations(document).values()]
     assert len(set(names)) == len(names)
 

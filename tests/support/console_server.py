@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
+from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.console.api import load_files, read_files
 from dynamo.rest.openapi_document import build_document
 from tests.support.made_up_cluster import MadeUpCluster
@@ -166,7 +167,9 @@ class Handler(BaseHTTPRequestHandler):
                 load = {"per_second": 25.0, "done": 8204, "failed": cluster.failed}
                 return {"nodes": nodes, "load": load, "can_add": True}
             case ["openapi.json"]:
-                return build_document(api.app for api in find_apis())
+                return build_document(
+                    (api.app for api in find_apis()), CredentialSchemes(is_open=False)
+                )
             case ["healthz"]:
                 return {"status": "up", "node": cluster.me}
         return None

@@ -10,6 +10,7 @@ import attrs
 import msgspec
 
 from dynamo.features.access.keys_api import KeyJson
+from dynamo.features.access.rights import access_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
@@ -55,14 +56,14 @@ class AccessApi:
     app = ApiRoutes()
 
     @app.route("/v1/access", methods=["GET"])
-    @describe("Keys", answers={200: _Access})
+    @describe("Keys", needs="identity", answers={200: _Access})
     def get_access(self, request: Request) -> Answer:
         """Check a credential, and get the addresses of other nodes.
 
         Everybody may ask. A wrong or revoked credential is refused as everywhere else.
         """
         read_query(request, NO_PARAMETERS)
-        client = request.access
+        client = access_of(request)
         is_known = client.kind != "nobody"
         content = _Access(
             access="keys" if client.is_limited else "open",

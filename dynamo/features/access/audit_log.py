@@ -23,7 +23,6 @@ from urllib.parse import unquote
 import attrs
 import msgspec
 
-from dynamo.features.access.route_rights import Need, need_of
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.rest.object_response import timestamp
@@ -34,7 +33,7 @@ REFUSALS_MAX = 10
 TARGET_CHARS_MAX = 1024
 
 _REFUSED = (401, 403)
-_OF_CHANGES: tuple[Need, ...] = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
+_OF_CHANGES = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
 """The rights for routes that change more than files."""
 
 
@@ -93,9 +92,7 @@ def _is_change(request: Request) -> bool:
     """Return True if a request is meant to change access, buckets or the ring."""
     if request.audit_note is not None:
         return request.audit_note.is_change
-    return (
-        request.method not in SAFE_METHODS and need_of(request.method, request.route) in _OF_CHANGES
-    )
+    return request.method not in SAFE_METHODS and request.description.needs in _OF_CHANGES
 
 
 def _outcome(status: int) -> str:

@@ -13,7 +13,7 @@ from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.condition_values import ConditionValues
 from dynamo.features.access.credentials import ADMIN, METRICS, NOBODY, Client, Credentials
 from dynamo.features.access.key_limits import admit
-from dynamo.features.access.route_rights import FOR_BROWSERS, Need, need_of
+from dynamo.features.access.rights import RequestAccess, StoredRights, access_of, stored_rights
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.bucket_rules import (
     Access,
@@ -23,10 +23,10 @@ from dynamo.features.access.rules.bucket_rules import (
 )
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import FrameSigner
+from dynamo.http import gate as seam
 from dynamo.http.query import find_values
 from dynamo.http.request import Request
 from dynamo.http.request_body import StreamingBody
-from dynamo.http.site import AccessCheck
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.interfaces import ClusterView
@@ -35,7 +35,6 @@ from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.rest.client_rights import RequestAccess, StoredRights, stored_rights
 
 AN_ACCESS_KEY = "an access key"
 
@@ -64,7 +63,10 @@ _S3_NAMES: dict[str, str] = {
 
 @attrs.define(eq=False)
 class Gate:
-    """The access control of a node's ports for clients, for `access: keys`."""
+    """The access control of a node's ports for clients, for `access: keys`.
+
+    It is a `dynamo.http.gate.Gate`. The S3 port calls `identify` instead.
+    """
 
     credentials: Credentials
     buckets: BucketTable
@@ -72,35 +74,27 @@ class Gate:
     key_share: float
     """The part of the connections and of the memory that the clients of one key may use."""
 
-    find_file: Callable[[str, str], Awaitable[Sequence[Version]]]
-    """Returns the present versions of a file, given its bucket and its key."""
+    coordinator: Coordinator
 
     @property
     def table(self) -> AccessTable:
         """The keys and rights that this node knows."""
         return self.buckets.access
 
-    def check(
-        self, request: Request, route: str, arguments: Mapping[str, str]
-    ) -> Awaitable[None] | None:
-        """Raise `AccessDenied` if the client may not use this route in this way.
-
-        `arguments` are the variables of the route, still percent-encoded. If the result is not
-        None, the check is complete when it has been awaited.
-        """
-        need = need_of(request.method, route)
+    def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
+        need = request.description.needs
         if need == "nothing":
             return None
         if need == "greeting":
             request.access = LimitedAccess(self, self._known_client(request), request)
             return None
         if self.view.was_away():
-            return self._check_later(request, need, route, arguments)
-        rest = self._check_now(request, need, route, arguments)
+            return self._check_later(request, arguments)
+        rest = self._check_now(request, arguments)
         if rest is None and "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
             if not self.buckets.get(bucket).is_there:
-                return self._check_again(bucket, request, need, route, arguments)
+                return self._check_again(bucket, request, arguments)
         return rest
 
     def _known_client(self, request: Request) -> Client:
@@ -126,50 +120,51 @@ class Gate:
         finally:
             request.access = LimitedAccess(self, admitted, request, s3_action)
 
+    async def find_file(self, bucket: str, key: str) -> Sequence[Version]:
+        """Return the present versions of a file."""
+        found = await self.coordinator.get(bucket, key, options=RequestOptions(quorum="strict"))
+        return found.record.siblings()
+
     def _admit(self, client: Client, request: Request) -> None:
         """Raise `Overloaded` if the clients of one key use too much of what all share."""
         if client.key_id is not None:
             admit(request, client.key_id, self.key_share)
 
-    async def _check_later(
-        self, request: Request, need: Need, route: str, arguments: Mapping[str, str]
-    ) -> None:
+    async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
         await self.view.catch_up()
-        if (rest := self._check_now(request, need, route, arguments)) is not None:
+        if (rest := self._check_now(request, arguments)) is not None:
             await rest
         elif "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
-            await self._check_again(bucket, request, need, route, arguments)
+            await self._check_again(bucket, request, arguments)
 
     async def _check_again(
-        self, bucket: str, request: Request, need: Need, route: str, arguments: Mapping[str, str]
+        self, bucket: str, request: Request, arguments: Mapping[str, str]
     ) -> None:
         """Check a request again if other nodes know its bucket, and this one may have missed it."""
         with suppress(NoSuchBucket):
             await self.credentials.keys.buckets.find(bucket)
-            if (rest := self._check_now(request, need, route, arguments)) is not None:
+            if (rest := self._check_now(request, arguments)) is not None:
                 await rest
 
-    def _check_now(
-        self, request: Request, need: Need, route: str, arguments: Mapping[str, str]
-    ) -> Awaitable[None] | None:
+    def _check_now(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         """Check a request by what this node knows. The result is as that of `check`."""
         request.access = LimitedAccess(self, NOBODY, request)
         try:
             client = self.credentials.identify(request)
             self._admit(client, request)
             request.access = LimitedAccess(self, client, request)
-            return self._check(client, need, request, arguments)
+            return self._check(client, request, arguments)
         except AccessDenied as denied:
             # Only after status 401 does a browser ask its user for another name and password.
-            if denied.code != "access_denied" and route.startswith(FOR_BROWSERS):
+            if denied.code != "access_denied" and request.description.is_for_browsers:
                 denied.http_status, denied.http_headers = 401, (_ASK_FOR_PASSWORD,)
             raise
 
     def _check(
-        self, client: Client, need: Need, request: Request, arguments: Mapping[str, str]
+        self, client: Client, request: Request, arguments: Mapping[str, str]
     ) -> Awaitable[None] | None:
-        access = request.access
+        need, access = request.description.needs, access_of(request)
         if need == "read" and not arguments["key"]:
             need = "list"  # `/v1/buckets/{bucket}/objects/` lists files too.
         if need in _S3_NAMES or need in ACTIONS:
@@ -177,7 +172,7 @@ class Gate:
             is_file = "key" in arguments and need != "list"
             key = decode_key(arguments["key"]) if is_file else _prefix(request)
             if need in ("write", "DeleteObject") and access.is_guest_writer(bucket, key):
-                return _require_of_guest(access, need, bucket, key)
+                return access.look_and_require(need, bucket, key)
             access.require(need, bucket, key)
         elif need == "own bucket":
             access.require("configure", decode_bucket(arguments["bucket"]))
@@ -196,31 +191,17 @@ class Gate:
         return None
 
 
-async def _require_of_guest(access: RequestAccess, action: str, bucket: str, key: str) -> None:
-    await access.look_at_file(bucket, key)
-    access.require(action, bucket, key)
+@attrs.frozen
+class WithoutOperators:
+    """A gate that refuses operators, who have a port of their own."""
 
+    others: seam.Gate | None
+    """The gate for all other clients, None if they may do everything."""
 
-async def find_file(coordinator: Coordinator, bucket: str, key: str) -> Sequence[Version]:
-    """Return the present versions of a file, for `Gate.find_file`."""
-    found = await coordinator.get(bucket, key, options=RequestOptions(quorum="strict"))
-    return found.record.siblings()
-
-
-def without_operators(check: AccessCheck | None) -> AccessCheck:
-    """Return an access check that refuses operators, who have a port of their own.
-
-    `check` is for all other clients, None if they may do everything.
-    """
-
-    def check_route(
-        request: Request, route: str, arguments: Mapping[str, str]
-    ) -> Awaitable[None] | None:
-        if need_of(request.method, route) in ("admin", "metrics"):
+    def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
+        if request.description.needs in ("admin", "metrics"):
             raise AccessDenied("admin_port", "Operators use another port of this node.")
-        return None if check is None else check(request, route, arguments)
-
-    return check_route
+        return None if self.others is None else self.others.check(request, arguments)
 
 
 class LimitedAccess(RequestAccess):
@@ -230,6 +211,10 @@ class LimitedAccess(RequestAccess):
 
     _free_keys: frozenset[tuple[str, str]] = frozenset()
     """The buckets and keys under which `look_at_file` has found no file of somebody else."""
+
+    _guards: Mapping[tuple[str, str], Guard] = {}
+    """The conditions that a change must have, by bucket and key, if `require` has allowed it only
+    because no file of somebody else was there."""
 
     def __init__(self, gate: Gate, client: Client, request: Request, s3_action: str = "") -> None:
         """`s3_action` is the action that a request to the S3 port is about."""
@@ -257,6 +242,24 @@ class LimitedAccess(RequestAccess):
             self.is_provisional = True
             self._granted.append((action, bucket, key, stored, now))
 
+    async def look_and_require(self, action: str, bucket: str, key: str = "") -> None:
+        with suppress(NoSuchBucket):
+            await self._gate.coordinator.find_bucket(bucket)
+        if ACTIONS[self._name(action)].replaces:
+            await self.look_at_file(bucket, key)
+        self.require(action, bucket, key)
+
+    def require_stored(self, bucket: str, key: str, version: Version) -> None:
+        if version.notes:
+            self.require("GetObject", bucket, key, stored_rights(version))
+
+    def require_old(self, bucket: str, key: str, version: Version | None) -> None:
+        stored = None if version is None else stored_rights(version)
+        self.require("GetObjectVersion", bucket, key, stored)
+
+    def guard_of(self, bucket: str, key: str) -> Guard | None:
+        return self._guards.get((bucket, key))
+
     def confirm(self) -> None:
         self._gate.credentials.require_kept(self._client, self._request)
         for granted in self._granted:
@@ -274,7 +277,7 @@ class LimitedAccess(RequestAccess):
             if (bucket, key) not in self._free_keys:
                 raise guard.error()
             allowed = self._is_allowed(action, bucket, key, stored, now, is_key_free=True)
-            self.guards = {**self.guards, (bucket, key): guard}
+            self._guards = {**self._guards, (bucket, key): guard}
         _require(allowed, self._client, _WORDS[asked.need])
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:

@@ -10,6 +10,7 @@ import msgspec
 
 from dynamo.errors import AccessDenied, BadRequest, Replaced, SettingsFull
 from dynamo.features.access.keys import AccessKeys, NoSuchKey
+from dynamo.features.access.rights import access_of
 from dynamo.features.access.rules.entries import RIGHTS, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
 from dynamo.http.errors import Answer, json_answer
@@ -195,7 +196,7 @@ class KeysApi:
         return json_answer(_RevokedKey(name, revoked.known_to, revoked.unknown_to))
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    @describe("Keys", answers={200: _Rights})
+    @describe("Keys", needs="own bucket", answers={200: _Rights})
     async def list_rights(self, request: Request, bucket: str) -> Answer:
         """List the rights in a bucket."""
         read_query(request, NO_PARAMETERS)
@@ -209,6 +210,7 @@ class KeysApi:
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
     @describe(
         "Keys",
+        needs="own bucket",
         path=_KEY_ID,
         headers=RETRY,
         body=_NewRight,
@@ -237,6 +239,7 @@ class KeysApi:
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
     @describe(
         "Keys",
+        needs="own bucket",
         path=_KEY_ID,
         query=_CHOICE_OF_RIGHTS,
         headers=RETRY,
@@ -259,7 +262,7 @@ class KeysApi:
         return Answer(204, [])
 
     @app.route("/v1/links", methods=["POST"])
-    @describe("Keys", body=_NewLink, answers={200: _Link})
+    @describe("Keys", needs="any key", body=_NewLink, answers={200: _Link})
     async def create_link(self, request: Request) -> Answer:
         """Make a link to one file, signed with the client's access key."""
         wanted = await read_json(request, _NewLink)
@@ -274,8 +277,8 @@ class KeysApi:
         url = (b"https://" if request.isSecure() else b"http://") + host + path
         if request.access.is_limited:
             if wanted.method == "PUT":
-                await request.access.look_at_file(bucket, key)
-            request.access.require("read" if wanted.method == "GET" else "write", bucket, key)
+                await access_of(request).look_at_file(bucket, key)
+            access_of(request).require("read" if wanted.method == "GET" else "write", bucket, key)
             key_id, now = request.access.key_id, self._wall_clock()
             if not key_id:
                 raise AccessDenied("access_denied", "Only an access key can sign a link.")

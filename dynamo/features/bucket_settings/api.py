@@ -37,6 +37,7 @@ from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProper
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.names import KEY_BYTES_MAX
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
 from dynamo.text.values import DAYS
@@ -167,19 +168,20 @@ class SettingsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
-    @describe("Buckets", answers={200: _Settings})
+    @describe("Buckets", needs="GetLifecycleConfiguration", answers={200: _Settings})
     async def get_settings(self, request: Request, bucket: str) -> Answer:
         """Get the settings of a bucket: versioning, expiry, CORS and encryption."""
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
             if name != "versioning":  # Whoever may see the other settings may see this one.
-                request.access.require(f"Get{action}", found.name)
+                rights_of(request).require(f"Get{action}", found.name)
         return json_answer(_settings_json(found))
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["PUT"])
     @describe(
         "Buckets",
+        needs="any key",
         headers=RETRY,
         body=_SettingsChange,
         answers={200: _Settings},
@@ -192,7 +194,7 @@ class SettingsApi:
         await self.coordinator.find_bucket(name)
         named = [setting for setting in _ACTIONS if getattr(changes, setting) is not UNSET]
         for setting in named or _ACTIONS:
-            request.access.require(f"Put{_ACTIONS[setting]}", name)
+            rights_of(request).require(f"Put{_ACTIONS[setting]}", name)
         changed = await self.coordinator.change_documents(
             name,
             changes.documents,

@@ -91,6 +91,7 @@ class ConsoleApi:
     @app.route("/", methods=["GET"])
     @describe(
         "Node",
+        needs="greeting",
         answers={
             200: Returned({JSON.decode(): _Greeting, _HTML: str}, "Links, or the console."),
             304: UNCHANGED,
@@ -107,6 +108,7 @@ class ConsoleApi:
     @app.route("/v1", methods=["GET"])
     @describe(
         "Node",
+        needs="greeting",
         answers={
             200: _Greeting,
             303: Returned(None, "A browser is sent to the reference.", {"Location": str}),
@@ -126,6 +128,7 @@ class ConsoleApi:
     @app.route("/console/<rest:file>", methods=["GET"])
     @describe(
         "Node",
+        needs="nothing",
         path={"file": about(str, "Its name, such as `style.css`.")},
         headers=UNLESS_KNOWN,
         answers={200: Returned(_FILES, "The file.", VERSION_TAG), 304: UNCHANGED},

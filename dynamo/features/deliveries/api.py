@@ -43,7 +43,7 @@ class DeliveriesApi:
         return json_answer(_Deliveries(await self.deliveries.describe()))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
-    @describe("Changes", answers={200: _Deliveries})
+    @describe("Changes", needs="GetBucketNotification", answers={200: _Deliveries})
     async def list_deliveries(self, request: Request, bucket: str) -> Answer:
         """Get the state of the webhooks and mirrors of a bucket."""
         found = await self.coordinator.find_bucket(bucket_name(bucket))

@@ -16,6 +16,7 @@ from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.names import check_prefix
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
 
@@ -64,7 +65,13 @@ class ChangesApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/changes", methods=["GET"])
-    @describe("Changes", query=_PARAMETERS, answers={200: _ChangePage}, errors=(PositionExpired,))
+    @describe(
+        "Changes",
+        needs="list",
+        query=_PARAMETERS,
+        answers={200: _ChangePage},
+        errors=(PositionExpired,),
+    )
     async def list_changes(self, request: Request, bucket: str) -> Answer:
         """Read the changes of a bucket, or wait for the next one.
 
@@ -86,7 +93,7 @@ class ChangesApi:
         )
         # The client may have lost its key or its right while it waited.
         request.access.confirm()
-        request.access.require("list", name, prefix)
+        rights_of(request).require("list", name, prefix)
         changes = [_change_json(change) for change in page.changes]
         return json_answer(_ChangePage(changes, page.next, page.has_more))
 

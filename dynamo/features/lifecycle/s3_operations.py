@@ -69,7 +69,7 @@ async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
 
 async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
     """Replace the rules of a bucket."""
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     data = await read_document(store, call, _BYTES_MAX)
     root = parse(data, "LifecycleConfiguration", marks_max=RULES_MAX * _MARKS_OF_RULE)
     if not 0 < len(root) <= RULES_MAX or any(each.tag != "Rule" for each in root):

@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, Refused, SettingsFull
+from dynamo.features.access.rights import access_of
 from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.mirrors.originals import Difference
 from dynamo.features.mirrors.other_store.bucket_setup import list_limits
@@ -152,11 +153,11 @@ class MirrorsApi:
     app = ApiRoutes()
 
     @app.route("/v1/mirrors", methods=["GET"])
-    @describe("Mirrors", answers={200: _Mirrors})
+    @describe("Mirrors", needs="any key", answers={200: _Mirrors})
     async def list_mirrors(self, request: Request) -> Answer:
         """List the mirrors."""
         read_query(request, NO_PARAMETERS)
-        access = request.access
+        access = access_of(request)
         found = [
             _Mirror(**self._describe(bucket, mirror))
             for bucket in await self.mirrors.coordinator.list_buckets()
@@ -168,6 +169,7 @@ class MirrorsApi:
     @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
     @describe(
         "Mirrors",
+        needs="PutReplicationConfiguration",
         body=_NewMirror,
         answers={200: _AddedMirror},
         errors=(REMOTE_FAILED, SettingsFull),
@@ -209,7 +211,11 @@ class MirrorsApi:
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
     @describe(
-        "Mirrors", path=_ID, answers={204: Returned(text="It has ended.")}, errors=(_NO_MIRROR,)
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        path=_ID,
+        answers={204: Returned(text="It has ended.")},
+        errors=(_NO_MIRROR,),
     )
     async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
         """End a mirror. The copies stay."""
@@ -229,7 +235,14 @@ class MirrorsApi:
         return Answer(204, [])
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
-    @describe("Mirrors", path=_ID, body=_Resumption, answers={200: _Mirror}, errors=(_NO_MIRROR,))
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        path=_ID,
+        body=_Resumption,
+        answers={200: _Mirror},
+        errors=(_NO_MIRROR,),
+    )
     async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
         """Let a mirror look at all files now, and decide on the copies that it holds."""
         wanted = await read_json(request, _Resumption)
@@ -261,6 +274,7 @@ class MirrorsApi:
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
     @describe(
         "Mirrors",
+        needs="PutReplicationConfiguration",
         path=_ID,
         body=_Verification,
         answers={200: _VerifiedPage},
@@ -347,4 +361,4 @@ _DELETES: dict[bool | str, Deletes] = {True: "all", "markers": "markers", False:
 def _require_right(request: Request, action: str, bucket: Bucket, prefix: str) -> None:
     """Raise `AccessDenied` unless the client may do itself what a mirror does for it."""
     if request.access.kind != "admin":
-        request.access.require(action, bucket.name, prefix)
+        access_of(request).require(action, bucket.name, prefix)

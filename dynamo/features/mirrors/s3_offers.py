@@ -21,7 +21,7 @@ _offers = msgspec.msgpack.Decoder(Offers)
 
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Tell a mirror what the bucket can do."""
-    access = call.request.access
+    access = call.access
     access.require("see", call.bucket)
     is_owner = access.is_allowed(_OWNER, call.bucket)
     greeting = greet(store.coordinator, call.known_bucket, is_owner=is_owner)
@@ -30,7 +30,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 
 async def post(store: S3Store, call: S3Call) -> Answer:
     """Take the offers in the body, and reply to each."""
-    access = call.request.access
+    access = call.access
     access.require(_OWNER, call.bucket)
     data = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
     access.confirm()

@@ -54,7 +54,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Give a bucket one mirror for each rule, in place of those that it has."""
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
     require_only(root, "Role", repeated=("Rule",))
     remotes, role = read_remotes(store.coordinator.buckets.buckets), child_text(root, "Role") or ""
@@ -63,7 +63,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
         raise S3Error(400, "MalformedXML", "Send at least one Rule.")
     for mirror in mirrors:
         # A mirror reads for its maker.
-        call.request.access.require("GetObject", call.bucket, mirror.prefix)
+        call.access.require("GetObject", call.bucket, mirror.prefix)
     now_ms = store.coordinator.wall_ms()
     await change_configuration(store, call, lambda known: replace_mirrors(known, mirrors, now_ms))
     return Answer(200, [])

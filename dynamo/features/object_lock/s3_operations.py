@@ -213,7 +213,7 @@ def may_bypass(call: S3Call) -> bool:
     """
     if (call.header("x-amz-bypass-governance-retention") or "").lower() != "true":
         return False
-    call.request.access.require("BypassGovernanceRetention", call.bucket, call.key)
+    call.access.require("BypassGovernanceRetention", call.bucket, call.key)
     return True
 
 

@@ -12,6 +12,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile, NoSuchVersion
+from dynamo.features.access.rights import access_of
 from dynamo.features.restore.rules import Keeping
 from dynamo.features.restore.work import (
     RestoredFile,
@@ -94,6 +95,7 @@ class RestoreApi:
     @app.route("/v1/buckets/<bucket>/restore", methods=["POST"])
     @describe(
         "Versions",
+        needs="any key",
         body=_Restore,
         answers={200: _Restored},
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
@@ -111,9 +113,9 @@ class RestoreApi:
         found = await self.coordinator.find_bucket(name)
         place = wanted.key or wanted.prefix or ""
         if wanted.version is None:
-            request.access.require("ListBucketVersions", name, place)
+            access_of(request).require("ListBucketVersions", name, place)
         else:
-            await require_change(request.access, "PutObject", name, place)
+            await require_change(access_of(request), "PutObject", name, place)
         require_versioning(found)
         request.foreground = True
         keeping = Keeping.of(found.properties, int(now * 1000), round(self.day_s * 1000))

@@ -7,6 +7,7 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.features.access.rights import RequestAccess, StoredRights, stored_rights
 from dynamo.features.access.rules.acl import decode_acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.object_lock.rules import default_retention, retention_of
@@ -15,7 +16,6 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import RequestAccess, StoredRights, stored_rights
 
 RemarkCode = Literal[
     "maybe_older",

@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
+from dynamo.features.access.rights import RequestAccess, access_of, stored_rights
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.encryption.service import key_kind, require_allowed
 from dynamo.features.lifecycle.rules import expiry_of
@@ -35,7 +36,6 @@ from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import RequestAccess, stored_rights
 from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import Moment
 
@@ -208,7 +208,7 @@ class RestoreWork:
     async def _carry_out(self, past: FilePast, told: RestoredFile) -> None:
         if told.outcome not in ("restored", "deleted"):
             return
-        access, name, key = self.request.access, self.bucket.name, told.key
+        access, name, key = access_of(self.request), self.bucket.name, told.key
         is_delete = told.outcome == "deleted"
         await require_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
         if self.is_dry_run:
@@ -230,7 +230,7 @@ class RestoreWork:
             )
 
     async def _write_again(self, told: RestoredFile, version_id: str) -> None:
-        access, name, key = self.request.access, self.bucket.name, told.key
+        access, name, key = access_of(self.request), self.bucket.name, told.key
         found = await self.coordinator.get(name, key, options=STRICT, version_id=version_id)
         version = next(iter(found.record.siblings()), None)
         if version is None:
@@ -261,7 +261,7 @@ class RestoreWork:
 
     def _choose_notes(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
         """Return the notes of the new version, if the client may restore. Add the remarks."""
-        access, keeping = self.request.access, self.keeping
+        access, keeping = access_of(self.request), self.keeping
         access.require("GetObjectVersion", bucket.name, told.key, stored_rights(old))
         if is_delete_marker(old):
             raise NoSuchVersion("This version only says that the file was deleted. Take another.")

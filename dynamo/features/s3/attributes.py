@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 
+from dynamo.features.access.rights import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.encryption import encryption_headers
@@ -16,7 +17,6 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import stored_rights
 from dynamo.rest.object_response import http_date
 
 _NAMES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
@@ -35,7 +35,7 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
     found, version = await find_allowed(store, call)
     # Checksums can betray the content. So the client must also be allowed to read it, as on AWS.
     read = "GetObjectVersion" if call.version_id else "GetObject"
-    call.request.access.require(read, call.bucket, call.key, stored_rights(version))
+    call.access.require(read, call.bucket, call.key, stored_rights(version))
     open_object(store, call, version)
     elements = []
     if "ETag" in asked:

@@ -41,7 +41,7 @@ _BODY_BYTES_MAX = 64 * 1024
 
 async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     """List the buckets in which the client's access key has a right, as one page."""
-    access = call.request.access
+    access = call.access
     if access.is_limited and not access.key_id:
         raise S3Error(403, "AccessDenied", "Without an access key nobody may list buckets.")
     prefix, token = call.query.get("prefix", ""), call.query.get("continuation-token")
@@ -87,7 +87,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         )
     if (call.header("x-amz-bucket-namespace") or "global") != "global":
         raise S3Error(501, "NotImplemented", "All buckets of this store share one namespace.")
-    access = call.request.access
+    access = call.access
     documents = await _read_configuration(store, call)
     documents |= documents_of_new_bucket(store, call, access.key_id)
     if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
@@ -143,14 +143,14 @@ def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool
 
 async def head(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket exists and the client may list it."""
-    call.request.access.require("list", call.bucket)
+    call.access.require("list", call.bucket)
     region = (b"X-Amz-Bucket-Region", store.region.encode())
     return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
 
 
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete a bucket that has no objects."""
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     refusal = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} has objects.")
     # If an earlier try deleted the bucket, it may have been made again since.
     with suppress(Replaced):
@@ -165,6 +165,6 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 async def location(store: S3Store, call: S3Call) -> Answer:
     """Return the region. It is empty for us-east-1, as on AWS."""
-    call.request.access.require("see", call.bucket)
+    call.access.require("see", call.bucket)
     region = "" if store.region == "us-east-1" else store.region
     return xml_answer("LocationConstraint", (region,))

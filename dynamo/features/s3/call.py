@@ -10,6 +10,7 @@ import attrs
 
 from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
+from dynamo.features.access.rights import RequestAccess, access_of
 from dynamo.features.s3.errors import S3Error
 from dynamo.http.browser_guard import HOSTS_MAX
 from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
@@ -55,6 +56,11 @@ class S3Call:
 
     def __attrs_post_init__(self) -> None:
         self.method, self.fields = self.request.method.decode("ascii"), self.request.head.fields
+
+    @property
+    def access(self) -> RequestAccess:
+        """The rights of the client."""
+        return access_of(self.request)
 
     def has_headers(self, prefixes: bytes | tuple[bytes, ...]) -> bool:
         """Return True if the name of some header begins with one of these prefixes."""

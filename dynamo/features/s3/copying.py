@@ -7,6 +7,7 @@ from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from dynamo.errors import AccessDenied, NoSuchFile
+from dynamo.features.access.rights import stored_rights
 from dynamo.features.encryption.service import (
     default_key,
     key_kind,
@@ -44,7 +45,6 @@ from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import stored_rights
 from dynamo.rest.conditional_requests import evaluate
 from dynamo.rest.object_response import timestamp
 from dynamo.rest.reading.conditions import OF_WRITES, quote_tags
@@ -103,7 +103,7 @@ def _source_of_tags(call: S3Call, found: ReadResult, version: Version) -> Versio
         return None
     if tags_of(version):
         rights = stored_rights(version)
-        call.request.access.require("GetObjectTagging", found.bucket.name, found.key, rights)
+        call.access.require("GetObjectTagging", found.bucket.name, found.key, rights)
     return version
 
 

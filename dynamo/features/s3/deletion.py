@@ -58,7 +58,7 @@ class Deleted:
 
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or one of its versions. It is no error if there is none."""
-    call.request.access.require("write", call.bucket, call.key)
+    call.access.require("write", call.bucket, call.key)
     refuse_unsupported(call, heeded=HEADERS)
     expected, bypass = expected_by_headers(call), may_bypass(call)
     done = await _delete(store, call, call.key, call.version_id, expected, bypass=bypass)
@@ -79,10 +79,10 @@ async def _delete(
 ) -> Deleted:
     if expected is not None and expected.tells_of_content:
         action = "GetObjectVersion" if version_id else "GetObject"
-        call.request.access.require(action, call.bucket, key)
+        call.access.require(action, call.bucket, key)
     if version_id:
         return await _delete_version(store, call, key, version_id, expected, bypass=bypass)
-    guard = call.request.access.guard_of(call.bucket, key)
+    guard = call.access.guard_of(call.bucket, key)
     try:
         written = await store.coordinator.delete(
             call.bucket,
@@ -268,10 +268,10 @@ async def _delete_one(
         elements.append(element("VersionId", version_id))
     try:
         action = "DeleteObjectVersion" if version_id else "DeleteObject"
-        await call.request.access.look_at_file(call.bucket, check_object_key(key))
+        await call.access.look_at_file(call.bucket, check_object_key(key))
         etag = child_text(asked, "ETag")
         show_to_policy(call.request, {b"if-match": None if etag is None else etag.encode()})
-        call.request.access.require(action, call.bucket, key)
+        call.access.require(action, call.bucket, key)
         if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
             raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
         done = await _delete(

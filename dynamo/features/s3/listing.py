@@ -27,7 +27,7 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
     """List a bucket, by version 2 if the request has `list-type=2`."""
     query = call.query
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
-    call.request.access.require("list", call.bucket, prefix)
+    call.access.require("list", call.bucket, prefix)
     encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
     is_v2 = query.get("list-type") == "2"
     start = _start_of_v2(call) if is_v2 else _start_of_v1(call)

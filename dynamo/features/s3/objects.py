@@ -56,7 +56,7 @@ _OVERRIDING = frozenset((*_OVERRIDES, _CONTENT_TYPE))
 
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Store an object, or copy one if the request names a source."""
-    call.request.access.require("write", call.bucket, call.key)
+    call.access.require("write", call.bucket, call.key)
     if b"x-amz-copy-source" in call.fields:
         return await copy(store, call)
     upload = read_upload(store, call, read_key(call))
@@ -167,7 +167,7 @@ def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
 
     Otherwise anybody could make a link that lets a public object look like something else.
     """
-    if call.request.access.is_limited and not call.request.access.key_id:
+    if call.access.is_limited and not call.access.key_id:
         raise S3Error(
             400, "InvalidRequest", "Only a signed request can choose headers of the response."
         )

@@ -14,6 +14,7 @@ from twisted.internet.defer import CancelledError
 
 from dynamo.errors import NoSuchBucket
 from dynamo.features.access.gate import Gate
+from dynamo.features.access.rights import access_of
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v2 import require_covered
 from dynamo.features.access.rules.signature_v4 import signed_in_query
@@ -276,8 +277,8 @@ class S3Api:
                 raise
             require_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             is_change = call.key and ACTIONS[action].replaces
-            if is_change and request.access.is_guest_writer(call.bucket, call.key):
-                await request.access.look_at_file(call.bucket, call.key)
+            if is_change and access_of(request).is_guest_writer(call.bucket, call.key):
+                await access_of(request).look_at_file(call.bucket, call.key)
         return operation
 
 

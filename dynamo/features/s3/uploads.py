@@ -92,7 +92,7 @@ def store_object(
 def read_condition(call: S3Call) -> Condition | None:
     """Return the condition on the object that a call writes, or None if it has none."""
     if OF_WRITES.isdisjoint(call.fields):
-        return call.request.access.guard_of(call.bucket, call.key)
+        return call.access.guard_of(call.bucket, call.key)
     tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
     return admit_condition(call.request, call.bucket, call.key, *tags, etag_of)
 
@@ -181,7 +181,7 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
         )
     signer: FrameSigner | None = None
     if payload.startswith(b"STREAMING-AWS4-HMAC-SHA256"):
-        signer = call.request.access.frame_signer()
+        signer = call.access.frame_signer()
     return FramedBody(call.body, int(length), signer)
 
 

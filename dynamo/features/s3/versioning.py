@@ -30,7 +30,7 @@ _BYTES_MAX = 64 * 1024
 
 async def get_versioning(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket keeps all versions. If it never did, the answer has no status."""
-    call.request.access.require("see", call.bucket)
+    call.access.require("see", call.bucket)
     bucket = call.known_bucket
     status = versioning_of(bucket.properties)
     return xml_answer("VersioningConfiguration", [element("Status", status)] if status else [])
@@ -78,7 +78,7 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
     """List all versions of the objects in a bucket, the newest first for each object."""
     query = call.query
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
-    call.request.access.require("list", call.bucket, prefix)
+    call.access.require("list", call.bucket, prefix)
     key, version_id = query.get("key-marker", ""), query.get("version-id-marker", "")
     if version_id:
         check_version_id(version_id)

@@ -81,7 +81,13 @@ class VersionsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
-    @describe("Versions", query=_OF_VERSIONS, answers={200: _VersionPage}, errors=(NoSuchFile,))
+    @describe(
+        "Versions",
+        needs="ListBucketVersions",
+        query=_OF_VERSIONS,
+        answers={200: _VersionPage},
+        errors=(NoSuchFile,),
+    )
     async def list_versions(self, request: Request, bucket: str, key: str) -> Answer:
         """List the versions of a file."""
         name, path = bucket_name(bucket), check_key(decode_path(key.encode()))
@@ -111,7 +117,9 @@ class VersionsApi:
         return json_answer(content)
 
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
-    @describe("Versions", query=_OF_DELETED, answers={200: _DeletedPage})
+    @describe(
+        "Versions", needs="ListBucketVersions", query=_OF_DELETED, answers={200: _DeletedPage}
+    )
     async def list_deleted(self, request: Request, bucket: str) -> Answer:
         """List the deleted files and folders in one folder."""
         name, given = bucket_name(bucket), read_query(request, _OF_DELETED)

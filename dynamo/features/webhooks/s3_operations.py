@@ -57,7 +57,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Replace the rules of a bucket. A new webhook gets all changes after the answer."""
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
     refuse_others(root, *_FORMS)
     if len(root) > RULES_MAX:

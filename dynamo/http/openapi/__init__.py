@@ -6,5 +6,5 @@ Nobody writes it. It is derived from what serves the requests:
     names and texts         the name and the docstring of each handler
     parameters and bodies   `@describe` at the handler, with the types that it decodes and encodes
     statuses of errors      the classes of the errors
-    credentials             `dynamo.features.access.route_rights`
+    credentials             `needs` of `@describe`
 """

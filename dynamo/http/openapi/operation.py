@@ -55,6 +55,7 @@ class RouteDescription:
     """All that the URL map does not know of a route. `describe` explains the fields."""
 
     tag: Tag
+    needs: str
     answers: Mapping[int, Returned]
     path: Named
     query: Named
@@ -64,10 +65,19 @@ class RouteDescription:
     error_headers: Mapping[int, Named]
     has_head: bool
 
+    @property
+    def is_for_browsers(self) -> bool:
+        """True if people use the route in a browser, which a refusal should ask for a password."""
+        return self.tag == "Forms"
+
+
+UNDESCRIBED = RouteDescription("Node", "admin", {200: Returned()}, {}, {}, {}, None, (), {}, False)
+
 
 def describe(
     tag: Tag,
     *,
+    needs: str = "admin",
     answers: Mapping[int, type | Returned],
     path: Named = _NONE,
     query: Named = _NONE,
@@ -78,6 +88,8 @@ def describe(
     has_head: bool = False,
 ) -> Callable[[Handler], Handler]:
     """Return a decorator that describes a handler. Put it below `@app.route`.
+
+    `needs` is the right that a client must have (`dynamo.http.gate`).
 
     `answers` are by status, and a type stands for its JSON. `path` has the variables of the route
     other than `bucket` and `key`. `query` is what the handler gives to `read_query`, and `body`
@@ -91,7 +103,7 @@ def describe(
         for status, answer in answers.items()
     }
     description = RouteDescription(
-        tag, responses, path, query, headers, body, errors, error_headers, has_head
+        tag, needs, responses, path, query, headers, body, errors, error_headers, has_head
     )
 
     def decorate(handler: Handler) -> Handler:
@@ -101,6 +113,6 @@ def describe(
     return decorate
 
 
-def description_of(endpoint: Callable[..., Any]) -> RouteDescription | None:
-    """Return the description of an endpoint of a Klein app, or None if it has none."""
-    return getattr(endpoint, _ATTRIBUTE, None)
+def description_of(endpoint: Callable[..., Any]) -> RouteDescription:
+    """Return the description of an endpoint of a Klein app."""
+    return getattr(endpoint, _ATTRIBUTE, UNDESCRIBED)

@@ -14,8 +14,9 @@ from dynamo.features.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.http.browser_guard import Guard
 from dynamo.http.connections import Connections
 from dynamo.http.errors import answer_error
+from dynamo.http.gate import Gate
 from dynamo.http.routes import ApiRoutes
-from dynamo.http.site import AccessCheck, Audit, ErrorFormat, Observer, Site, Waited, site
+from dynamo.http.site import Audit, ErrorFormat, Observer, Site, Waited, site
 from dynamo.http.spool import Spool
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
@@ -77,11 +78,11 @@ class SharedLimits:
         observe: Observer,
         foreground: Waited,
         guard: Guard,
-        check_access: AccessCheck | None = None,
+        gate: Gate | None = None,
     ) -> Site:
         """Return the server of the API port."""
         body_max = self._limits.max_object_bytes + BODY_SLACK
-        told = observe, foreground, guard, check_access, describe_error_elsewhere
+        told = observe, foreground, guard, gate, describe_error_elsewhere
         return self._serve("api", self.clients, apis, body_max, *told)
 
     def serve_s3(self, api: ApiRoutes, observe: Observer, foreground: Waited, guard: Guard) -> Site:
@@ -105,7 +106,7 @@ class SharedLimits:
         observe: Observer,
         foreground: Waited,
         guard: Guard,
-        check_access: AccessCheck | None = None,
+        gate: Gate | None = None,
         describe_error: ErrorFormat = answer_error,
     ) -> Site:
         return site(
@@ -119,7 +120,7 @@ class SharedLimits:
             foreground=foreground,
             audit=None if port == "cluster" else self._audit,
             guard=guard,
-            check_access=check_access,
+            gate=gate,
             describe_error=describe_error,
             budget=budget,
             spool=None if port == "cluster" else self._spool,

@@ -45,6 +45,7 @@ from dynamo.ops.cluster.operator_json import (
 from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.processes import Processes
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.object_response import timestamp
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
@@ -104,7 +105,7 @@ class OperatorApi:
     app = ApiRoutes()
 
     @app.route("/healthz", methods=["GET"])
-    @describe("Node", answers={200: HealthJson})
+    @describe("Node", needs="greeting", answers={200: HealthJson})
     def check_health(self, request: Request) -> Answer:
         """Check that the process is up."""
         return json_answer(HealthJson("up", node=self._name(request)))
@@ -112,6 +113,7 @@ class OperatorApi:
     @app.route("/readyz", methods=["GET"])
     @describe(
         "Node",
+        needs="greeting",
         answers={200: HealthJson, 503: Returned(HealthJson, "The node cannot serve clients now.")},
     )
     def check_readiness(self, request: Request) -> Answer:
@@ -129,7 +131,11 @@ class OperatorApi:
         return UNSET if request.access.kind == "nobody" else host_of(self.view.name)
 
     @app.route("/metrics", methods=["GET"])
-    @describe("Node", answers={200: Returned({"text/plain": str}, "Prometheus' text format.")})
+    @describe(
+        "Node",
+        needs="metrics",
+        answers={200: Returned({"text/plain": str}, "Prometheus' text format.")},
+    )
     async def get_metrics(self, request: Request) -> Answer:
         """Get the metrics of this node."""
         if self.room is not None:
@@ -195,7 +201,7 @@ class OperatorApi:
             before = b","
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
-    @describe("Cluster", answers={200: PlacementJson})
+    @describe("Cluster", needs="read", answers={200: PlacementJson})
     async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
         """Get the owners of a file, and the versions that each node holds."""
         name = decode_bucket(bucket)
@@ -208,7 +214,7 @@ class OperatorApi:
                 record = _record_of([reply], is_latest)
                 actors.update(record.context)
                 for version in record.siblings():
-                    request.access.require_stored(name, file, version)
+                    rights_of(request).require_stored(name, file, version)
         shown, hosts = short_names(actors), group_by_host(self.view.members())
         replicas = [
             _host_replica_json(host, hosts.get(host, ()), replies, shown, is_latest)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from dynamo.http.request import Request
 from dynamo.kernel.model.conditions import Condition, with_guard
+from dynamo.rest.client_rights import rights_of
 from dynamo.rest.conditional_requests import is_tag_list, write_condition
 
 OF_WRITES = frozenset((b"if-match", b"if-none-match"))
@@ -34,8 +35,8 @@ def admit_condition(
     the client may not read the file.
     """
     if has_tags(if_match) or has_tags(if_none_match):
-        request.access.require("GetObject", bucket, key)
-    guard = request.access.guard_of(bucket, key)
+        rights_of(request).require("GetObject", bucket, key)
+    guard = rights_of(request).guard_of(bucket, key)
     return with_guard(write_condition(if_match, if_none_match, shown), guard)
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+from functools import wraps
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,11 +20,12 @@ from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import make_link
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
-from dynamo.http.site import AccessCheck, ApiRoutes, Audit, Site, site
+from dynamo.http.site import ApiRoutes, Audit, Site, site
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
+from dynamo.rest.client_rights import rights_of
 from tests.support.http import Client
 from tests.support.routes import find_apis
 
@@ -198,20 +201,23 @@ class Node:
             self.table,
             Alone(),  # type: ignore[arg-type]
             key_share=0.5,
-            find_file=nothing,
+            coordinator=nothing,
         )
         for name in ("b", "else"):
             self.run(self.buckets.make(name, BucketProperties(), change=False))
         self.held = self._make_keys()
-        self.client = self.serve(self.gate.check)
+        self.client = self.serve(self.gate)
 
-    def serve(self, check: AccessCheck) -> Client:
-        """Return a client of a port with this access check."""
+    def serve(self, gate: Any) -> Client:
+        """Return a client of a port with this gate."""
         app = ApiRoutes()
         for api in APIS:
             for rule in api.app.url_map.iter_rules():  # type: ignore[attr-defined]
                 methods = sorted(set(rule.methods or ()) - {"HEAD"})
-                app.route(rule.rule, methods=methods, endpoint=f"{rule.rule} {methods}")(_answer)
+                described = wraps(api.app.endpoints[rule.endpoint])(
+                    lambda *_, **__: Answer(200, [])
+                )
+                app.route(rule.rule, methods=methods, endpoint=f"{rule.rule} {methods}")(described)
         return self.connect(
             site(
                 app,
@@ -219,7 +225,7 @@ class Node:
                 wall_clock=self.clock.seconds,
                 body_limit=1000,
                 audit=self._audit,
-                check_access=check,
+                gate=gate,
             )
         )
 
@@ -264,10 +270,6 @@ class Node:
             headers["Authorization"] = f"Bearer the {client}'s token"
         body = None if method in ("GET", "HEAD") else b""
         return self.client.ask(method, path, body, headers=headers).status
-
-
-def _answer(request: Request, **_: str) -> Answer:
-    return Answer(200, [])
 
 
 def routes() -> set[str]:
@@ -329,13 +331,13 @@ def test_only_who_may_store_files_can_send_one_before_its_bucket_is_known() -> N
     """Others could fill the disk with files that are refused in the end."""
     node, found = Node(), set()
 
-    def check(request: Request, route: str, arguments: Any) -> Any:
-        checked = node.gate.check(request, route, arguments)
-        if request.access.can_store():
+    def check(request: Request, arguments: Any) -> Any:
+        checked = node.gate.check(request, arguments)
+        if rights_of(request).can_store():
             found.add(client)
         return checked
 
-    node.client = node.serve(check)
+    node.client = node.serve(SimpleNamespace(check=check))
     for client in CLIENTS:
         node.ask(client, "POST", "/create/file/")
     assert found == {"write", "owner", "other"}
@@ -448,7 +450,7 @@ def test_a_client_learns_who_it_is_and_what_it_may_do() -> None:
         reactor=node.clock,
         wall_clock=node.clock.seconds,
         body_limit=1000,
-        check_access=node.gate.check,
+        gate=node.gate,
     )
     client = Client(limited, "127.0.0.1")
     nothing_more: dict[str, Any] = {"s3": None, "cluster": None, "nodes": []}

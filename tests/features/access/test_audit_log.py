@@ -11,8 +11,9 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config import ConfigError, build
 from dynamo.features.access.audit_log import REFUSALS_MAX, AuditLog
-from dynamo.features.access.gate import without_operators
+from dynamo.features.access.gate import WithoutOperators
 from dynamo.http.errors import Answer
+from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
 from dynamo.node.features import build_audit
@@ -101,8 +102,8 @@ def test_a_node_whose_audit_log_cannot_be_written_names_the_file(tmp_path: Path)
 def test_operators_may_have_a_port_of_their_own() -> None:
     """The port for clients then refuses them, also if clients need no key."""
     node = Node()
-    for check in (None, node.gate.check):
-        node.client = node.serve(without_operators(check))
+    for gate in (None, node.gate):
+        node.client = node.serve(WithoutOperators(gate))
         for path in ("/v1/cluster", "/metrics", "/v1/keys"):
             assert node.ask("admin", "GET", path) == 403
         assert node.ask("owner", "GET", FILE) == 200
@@ -116,6 +117,7 @@ def test_the_clients_of_one_key_cannot_use_up_all_connections() -> None:
     waiting: list[Deferred[Answer]] = []
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
+    @describe("Files", needs="read", answers={})
     def wait(request: Request, **_: str) -> Deferred[Answer]:
         waiting.append(Deferred())
         return waiting[-1]
@@ -125,7 +127,7 @@ def test_the_clients_of_one_key_cannot_use_up_all_connections() -> None:
         reactor=node.clock,
         wall_clock=node.clock.seconds,
         body_limit=1000,
-        check_access=node.gate.check,
+        gate=node.gate,
     )
     served.connections.limit = 4
 

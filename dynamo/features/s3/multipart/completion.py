@@ -278,7 +278,7 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
 
     If the same request comes again, because its answer was lost, it succeeds again.
     """
-    call.request.access.require("write", call.bucket, call.key)
+    call.access.require("write", call.bucket, call.key)
     refuse_unsupported(call)
     attempt = read_attempt(call.request)
     try:

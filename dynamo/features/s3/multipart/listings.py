@@ -32,7 +32,7 @@ _STORAGE_CLASS = element("StorageClass", "STANDARD")
 
 async def list_parts(store: S3Store, call: S3Call) -> Answer:
     """List the parts that were uploaded so far."""
-    call.request.access.require("write", call.bucket, call.key)
+    call.access.require("write", call.bucket, call.key)
     upload = await find_upload(store, call)
     after = call.number("part-number-marker", 0, _NUMBER_MAX)
     limit = call.number("max-parts", _LIST_MAX, _LIST_MAX)
@@ -95,7 +95,7 @@ def _number(part: ListEntry) -> int:
 async def list_uploads(store: S3Store, call: S3Call) -> Answer:
     """List the uploads of a bucket that are not complete."""
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
-    call.request.access.require("write", call.bucket, prefix)
+    call.access.require("write", call.bucket, prefix)
     key = call.query.get("key-marker", "")
     upload_id = call.query.get("upload-id-marker", "") if key else ""
     limit = call.number("max-uploads", _LIST_MAX, _LIST_MAX)

@@ -27,7 +27,7 @@ _PREFIXES = (b"x-amz-grant-", b"x-amz-object-lock-")
 def require_beginning(call: S3Call) -> dict[str, str]:
     """Raise `AccessDenied` unless the client may begin an upload. Return metadata for it."""
     show_to_policy(call.request, {MAKES_NO_OBJECT: b""})
-    call.request.access.require("write", call.bucket, call.key)
+    call.access.require("write", call.bucket, call.key)
     kept = [(n, v) for n, v in call.fields.items() if n in _NAMES or n.startswith(_PREFIXES)]
     return {HEADERS_META: urlencode(kept)} if kept and _has_policy(call) else {}
 
@@ -46,7 +46,7 @@ async def require_going_on(
             for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
                 shown[name.encode("latin-1")] = value.encode("latin-1")
         show_to_policy(call.request, shown)
-    call.request.access.require("write", call.bucket, call.key)
+    call.access.require("write", call.bucket, call.key)
 
 
 def _has_policy(call: S3Call) -> bool:

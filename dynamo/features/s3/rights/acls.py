@@ -5,6 +5,7 @@ The ACL of an object is stored with each version, unless the bucket's owner alon
 
 from __future__ import annotations
 
+from dynamo.features.access.rights import StoredRights, stored_rights
 from dynamo.features.access.rules.acl import Acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import (
     ACL,
@@ -29,7 +30,6 @@ from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.uploads import read_document
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.rest.client_rights import StoredRights, stored_rights
 
 _BODY_BYTES_MAX = 64 * 1024
 _OWNERS_ONLY = "bucket-owner-full-control"
@@ -38,7 +38,7 @@ _OWNERS_ONLY = "bucket-owner-full-control"
 
 async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     """Return the ACL of a bucket."""
-    call.request.access.require("GetBucketAcl", call.bucket)
+    call.access.require("GetBucketAcl", call.bucket)
     bucket = call.known_bucket
     rules = rules_of(bucket)
     acl = rules.acl if rules.has_acls else private_acl(bucket.properties.owner)
@@ -47,7 +47,7 @@ async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
 
 async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace the ACL of a bucket."""
-    call.request.access.require("PutBucketAcl", call.bucket)
+    call.access.require("PutBucketAcl", call.bucket)
     owner = call.known_bucket.properties.owner
     await change_bucket_acl(store, call, await _requested(store, call, owner, owner))
     return Answer(200, [])
@@ -55,7 +55,7 @@ async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
 
 async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
     """Give the bucket of a call this ACL, if the client and the bucket's settings allow it."""
-    call.request.access.require("PutBucketAcl", call.bucket)
+    call.access.require("PutBucketAcl", call.bucket)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         rules = rules_with(call.bucket, properties)
@@ -139,7 +139,7 @@ def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
 
     There is none if the object belongs to the owner of the bucket alone.
     """
-    owner = call.request.access.owner_of_upload(call.bucket, call.key)
+    owner = call.access.owner_of_upload(call.bucket, call.key)
     if owner is None and not has_acl_headers(call):
         return {}
     rules, bucket_owner = rules_of(bucket), bucket.properties.owner
@@ -158,7 +158,7 @@ def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
 
 def require_on_upload(call: S3Call, action: str) -> None:
     """Raise `AccessDenied` unless the client may do `action` with an object that it uploads now."""
-    access = call.request.access
+    access = call.access
     is_own = access.owner_of_upload(call.bucket, call.key) is not None
     access.require(action, call.bucket, call.key, StoredRights(None, {}, is_own))
 

@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode, urlsplit
 
+from dynamo.features.access.rights import access_of
 from dynamo.features.access.rules.post_policy import FormPolicy, decode_policy
 from dynamo.features.access.rules.signature_v2 import sign_old
 from dynamo.features.access.rules.signature_v4 import read_scope, sign, signing_key
@@ -64,7 +65,7 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
     }
     form = S3Call(request, call.bucket, check_object_key(fields["key"]), {}, body)
     form.known_bucket = await store.coordinator.find_bucket(form.bucket)
-    await request.access.look_at_file(form.bucket, form.key)
+    await access_of(request).look_at_file(form.bucket, form.key)
     return _answer(form, fields, await objects.put(store, form))
 
 
@@ -106,12 +107,12 @@ def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
     if "x-amz-signature" in fields or "x-amz-credential" in fields:
         key_id, scope = read_scope(_field(fields, "x-amz-credential").encode())
         given = _field(fields, "x-amz-signature").encode()
-        call.request.access = call.request.access.signed_by(
+        call.request.access = call.access.signed_by(
             key_id, lambda secret: sign(signing_key(secret, scope), data), given
         )
     else:
         key_id, given = _field(fields, "awsaccesskeyid"), _field(fields, "signature").encode()
-        call.request.access = call.request.access.signed_by(
+        call.request.access = call.access.signed_by(
             key_id, lambda secret: sign_old(secret, data), given
         )
     return decode_policy(text)

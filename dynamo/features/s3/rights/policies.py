@@ -46,7 +46,7 @@ async def get_policy(store: S3Store, call: S3Call) -> Answer:
 
 async def put_policy(store: S3Store, call: S3Call) -> Answer:
     """Replace the policy of a bucket. A policy that is not fully understood is refused."""
-    call.request.access.require("PutBucketPolicy", call.bucket)
+    call.access.require("PutBucketPolicy", call.bucket)
     try:
         text = decode_text(await read_document(store, call, _BODY_BYTES_MAX))
     except BadText as error:
@@ -88,7 +88,7 @@ async def delete_policy(store: S3Store, call: S3Call) -> Answer:
 
 async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket gives something to everybody, by its policy or in another way."""
-    call.request.access.require("GetBucketPolicyStatus", call.bucket)
+    call.access.require("GetBucketPolicyStatus", call.bucket)
     bucket = call.known_bucket
     is_public = bucket.properties.public is not None or rules_of(bucket).is_public
     return xml_answer("PolicyStatus", (element("IsPublic", is_public),))

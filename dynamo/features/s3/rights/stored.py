@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchFile, Replaced
+from dynamo.features.access.rights import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import READS, WRITES, S3Store
@@ -12,7 +13,6 @@ from dynamo.features.versioning.reader import changed_by
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.record import Version
-from dynamo.rest.client_rights import stored_rights
 from dynamo.rest.parameters import read_attempt
 
 Place = tuple[str, str, str]
@@ -28,7 +28,7 @@ async def find_allowed(
     `AccessDenied`. If there is no such object, only clients that may list the bucket learn that.
     """
     bucket, key, version_id = place or (call.bucket, call.key, call.version_id)
-    access = call.request.access
+    access = call.access
     try:
         found, version = await store.find(bucket, key, version_id)
     except (NoSuchFile, S3Error):

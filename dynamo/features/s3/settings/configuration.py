@@ -19,7 +19,7 @@ async def read_configuration(store: S3Store, call: S3Call, name: str) -> str:
 
     Raise `AccessDenied` if the client may not configure the bucket, and `NoSuchBucket`.
     """
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     found = call.known_bucket
     return found.properties.document(name)
 
@@ -35,7 +35,7 @@ async def change_configuration(
     is a function from the latest properties to the new texts, which may also raise an error. Raise
     `AccessDenied` if the client may not configure the bucket, and `NoSuchBucket`.
     """
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     change = edit if callable(edit) else lambda _: edit
     await store.coordinator.change_documents(
         call.bucket,

@@ -97,7 +97,7 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 
 async def _require_bucket(store: S3Store, call: S3Call) -> None:
-    call.request.access.require("configure", call.bucket)
+    call.access.require("configure", call.bucket)
     await store.coordinator.find_bucket(call.bucket)
 
 

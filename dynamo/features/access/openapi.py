@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from dynamo.features.access.route_rights import Need
+import attrs
+
 from dynamo.features.access.rules.s3_actions import ACTIONS
 
-SCHEMES: dict[str, dict[str, Any]] = {
+_SCHEMES: dict[str, dict[str, Any]] = {
     "accessKey": {
         "type": "http",
         "scheme": "bearer",
@@ -55,18 +56,25 @@ _ALLOWED: dict[str, tuple[str, ...]] = {
 }
 
 
-def security_of(need: Need, is_open: bool) -> list[dict[str, list[str]]]:
-    """Return the credentials of which a client needs one. An empty entry stands for none.
+@attrs.frozen
+class CredentialSchemes:
+    """The credentials of this feature, as a `dynamo.rest.openapi_document.Security`."""
 
-    A public bucket, or the policy of a bucket, may let strangers do what others need a right for.
-    A node with `access: open` needs none. They are listed for the clients that are generated there.
-    """
-    if need in _ALLOWED:
-        allowed = _ALLOWED[need]
-    elif need in ACTIONS and ACTIONS[need].need == "configure":
-        allowed = (*_KEY, "adminToken", _NOBODY)
-    else:
-        allowed = (*_KEY, _NOBODY)
-    if is_open and allowed and _NOBODY not in allowed:
-        allowed = (*allowed, _NOBODY)
-    return [{name: []} if name else {} for name in allowed]
+    is_open: bool
+    """True on a node with `access: open`. It needs no credentials, but lists them for the clients
+    that are generated there."""
+
+    def schemes(self) -> dict[str, dict[str, Any]]:
+        return _SCHEMES
+
+    def requirements(self, needs: str) -> list[dict[str, list[str]]]:
+        # A public bucket, or a bucket's policy, may let strangers do what others need a right for.
+        if needs in _ALLOWED:
+            allowed = _ALLOWED[needs]
+        elif needs in ACTIONS and ACTIONS[needs].need == "configure":
+            allowed = (*_KEY, "adminToken", _NOBODY)
+        else:
+            allowed = (*_KEY, _NOBODY)
+        if self.is_open and allowed and _NOBODY not in allowed:
+            allowed = (*allowed, _NOBODY)
+        return [{name: []} if name else {} for name in allowed]
