@@ -15,7 +15,7 @@ from typing import Any, Protocol
 import msgspec
 from twisted.logger import LogEvent, LogLevel
 
-from dynamo.http.site import Site, site
+from dynamo.http.site import site
 from dynamo.kernel.gossip.codec import CLUSTER_BYTES, CRC_BYTES, VERSION, BadDatagram, GossipCodec
 from dynamo.kernel.gossip.swim.member import Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Nack, Ping, PingRequest
@@ -24,10 +24,10 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
 from tests.fuzz.changes import change, cut
 from tests.support.cluster import TestCluster
-from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client, Clock
 from tests.support.logs import hearing
 from tests.support.messages import peer_api
+from tests.support.rest import RestCluster
 from tests.support.swim_machine import Bed, origin, record, sent
 
 CORPUS = Path(__file__).parent / "corpus"
@@ -75,10 +75,12 @@ def noting_mistakes() -> Iterator[list[Any]]:
         yield seen
 
 
-def converse(faces: Site, pass_time: Callable[[float], object], rng: Random, data: bytes) -> None:
+def converse(
+    client: Client, pass_time: Callable[[float], object], rng: Random, data: bytes
+) -> None:
     """Send bytes over a connection, cut at random, and check that the connection ends cleanly."""
+    faces = client.channel.site
     with noting_mistakes() as mistakes:
-        client = Client(faces)
         for piece in cut(rng, data):
             if piece and not client.closed:
                 client.send(piece)
@@ -102,11 +104,10 @@ class Clients:
         self.inputs = [path.read_bytes() for path in sorted(CORPUS.glob("*.http"))]
 
     def feed(self, rng: Random, data: bytes) -> None:
-        coordinator = FakeCoordinator()
-        coordinator.bucket("photos")
-        clock = Clock()
-        faces = client_site(coordinator, clock, body_limit=BODY_MAX)
-        converse(faces, clock.advance, rng, data)
+        cluster, clock = RestCluster(), Clock()
+        cluster.add_bucket("photos")
+        faces = cluster.site(reactor=clock, body_limit=BODY_MAX)
+        converse(cluster.connect(faces), clock.advance, rng, data)
 
 
 class Members:
@@ -122,7 +123,7 @@ class Members:
         clock = self._cluster.clock
         head = b"POST /peer/ops HTTP/1.1\r\nHost: n1\r\nContent-Length: %d\r\n\r\n" % len(data)
         faces = site(self._face.app, reactor=clock, wall_clock=lambda: 0.0, body_limit=BODY_MAX)
-        converse(faces, self._cluster.pass_time, rng, head + data)
+        converse(Client(faces), self._cluster.pass_time, rng, head + data)
 
 
 class Datagrams:

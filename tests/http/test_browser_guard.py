@@ -9,24 +9,24 @@ import pytest
 
 from dynamo.config import build
 from dynamo.http.browser_guard import guard_clients, only_members
-from tests.support.fake_coordinator import FakeCoordinator, client_site
+from tests.rest.conftest import calls
 from tests.support.http import Client, Response, logged_errors, multipart, read_responses
+from tests.support.rest import Calls, RestCluster
 
-__all__ = ["logged_errors"]
+__all__ = ["calls", "logged_errors"]
 
 HERE = "127.0.0.1:8001"
 
 
 @pytest.fixture
-def coordinator() -> FakeCoordinator:
-    fake = FakeCoordinator()
-    fake.bucket("b")
-    fake.file("b", "k", b"kept")
-    return fake
+def cluster() -> RestCluster:
+    cluster = RestCluster()
+    cluster.file("k", b"kept")
+    return cluster
 
 
 @pytest.fixture
-def client(coordinator: FakeCoordinator) -> Client:
+def client(cluster: RestCluster) -> Client:
     config = build(
         {
             "node": {"name": "n1"},
@@ -36,7 +36,7 @@ def client(coordinator: FakeCoordinator) -> Client:
         base=Path("/tmp"),
     )
     guard = guard_clients(config.host_names, {":9001"})
-    return Client(client_site(coordinator, guard=guard))
+    return cluster.connect(guard=guard)
 
 
 def ask(
@@ -144,15 +144,16 @@ CHANGES = [
 @pytest.mark.parametrize("headers", FOREIGN)
 def test_a_page_of_another_site_cannot_change_anything(
     client: Client,
-    coordinator: FakeCoordinator,
+    cluster: RestCluster,
+    calls: Calls,
     method: str,
     path: str,
     body: bytes,
     headers: dict[str, str],
 ) -> None:
     assert ask(client, method, path, body=body, **FORM, **headers).status == 403
-    assert coordinator.calls == []
-    assert coordinator.content("b", "k") == [b"kept"]
+    assert calls == []
+    assert cluster.content("k") == [b"kept"]
 
 
 @pytest.mark.parametrize(("method", "path", "body"), CHANGES)
@@ -163,13 +164,11 @@ def test_own_pages_and_other_clients_can_make_changes(
     assert ask(client, method, path, body=body, **FORM, **headers).status in (200, 201, 204)
 
 
-def test_an_upload_by_form_from_another_site_is_refused(
-    client: Client, coordinator: FakeCoordinator
-) -> None:
+def test_an_upload_by_form_from_another_site_is_refused(client: Client, calls: Calls) -> None:
     body, kind = multipart(("name", b"f", None), ("bucket", b"b", None), ("file", b"x", "x"))
     refused = ask(client, "POST", "/create/file/", body=body, Content_Type=kind, Origin="null")
     assert refused.json()["error"] == "other_site"
-    assert coordinator.calls == []
+    assert calls == []
 
 
 @pytest.mark.parametrize("kind", ["text/plain", "application/x-www-form-urlencoded", ""])
@@ -193,9 +192,7 @@ def test_json_from_a_browser_needs_the_json_content_type(client: Client, kind: s
         {"Accept_Language": "en"},
     ],
 )
-def test_the_port_for_peers_refuses_browsers(
-    coordinator: FakeCoordinator, headers: dict[str, Any]
-) -> None:
-    client = Client(client_site(coordinator, guard=only_members))
+def test_the_port_for_peers_refuses_browsers(cluster: RestCluster, headers: dict[str, Any]) -> None:
+    client = cluster.connect(guard=only_members)
     assert ask(client, "GET", "/v1/buckets", **headers).status == 403
     assert ask(client, "GET", "/v1/buckets", "n7.example:7001").status == 200

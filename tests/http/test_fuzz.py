@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from tests.fuzz.targets import CORPUS, TARGETS, make_input
-from tests.support.fake_coordinator import FakeCoordinator, client_site
-from tests.support.http import Client, Clock, logged_errors
+from tests.support.http import logged_errors
+from tests.support.rest import RestCluster
 
 __all__ = ["logged_errors"]
 
@@ -30,14 +30,12 @@ def test_random_input_does_no_harm(name: str) -> None:
 
 @pytest.mark.parametrize("path", sorted(CORPUS.glob("*.http")), ids=lambda path: path.stem)
 def test_requests_of_real_clients_are_answered(path: object) -> None:
-    coordinator = FakeCoordinator()
-    coordinator.bucket("photos")
-    clock = Clock()
-    faces = client_site(coordinator, clock)
-    store = Client(faces)
+    cluster = RestCluster()
+    cluster.add_bucket("photos")
+    store = cluster.connect()
     for name in ("a.txt", "a%20b.txt"):
         assert store.ask("PUT", f"/v1/buckets/photos/objects/{name}", b"hello world").status == 200
-    client = Client(faces)
+    client = cluster.connect()
     data = (CORPUS / str(path)).read_bytes()
     client.expects(data)
     client.send(data)

@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.rest.object_response import http_date
-from tests.support.fake_coordinator import FakeCoordinator, client_site
-from tests.support.http import Client, logged_errors, request_bytes
+from tests.support.http import logged_errors, request_bytes
+from tests.support.rest import RestCluster
 
 __all__ = ["logged_errors"]
 
@@ -252,9 +252,8 @@ ROWS = [
 @pytest.mark.parametrize("whole", [True, False], ids=["at once", "byte by byte"])
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.rule)
 def test_the_server_follows_the_rule(row: Row, whole: bool) -> None:
-    coordinator = FakeCoordinator()
-    coordinator.bucket("b")
-    client = Client(client_site(coordinator))
+    cluster = RestCluster()
+    client = cluster.connect()
     assert client.ask("PUT", K, BODY).status == 200
     earlier = len(client.responses())
     client.expects(row.sent)
@@ -282,9 +281,8 @@ def test_the_server_follows_the_rule(row: Row, whole: bool) -> None:
 @pytest.mark.parametrize(("version", "told"), [(b"1.0", 0), (b"1.1", 1)])
 def test_an_http_1_0_client_gets_no_100_continue(version: bytes, told: int) -> None:
     """RFC 9110 §10.1.1 forbids it."""
-    coordinator = FakeCoordinator()
-    coordinator.bucket("b")
-    client = Client(client_site(coordinator))
+    cluster = RestCluster()
+    client = cluster.connect()
     head = put(b"Expect: 100-continue", b"Content-Length: 3", version=version)
     client.send(head)
     assert client.wire.value().count(b"100 Continue") == told
@@ -294,7 +292,7 @@ def test_an_http_1_0_client_gets_no_100_continue(version: bytes, told: int) -> N
 
 def test_an_unwanted_body_is_not_taken_for_requests() -> None:
     """RFC 9112 §9.3: a server reads a body to its end, or closes the connection."""
-    client = Client(client_site(FakeCoordinator()))
+    client = RestCluster().connect()
     smuggled = get() * 2000
     client.send(request_bytes("PUT", "/nowhere", smuggled))
     assert [answer.status for answer in client.responses()] == [404]

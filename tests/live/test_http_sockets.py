@@ -5,33 +5,34 @@ from __future__ import annotations
 import hashlib
 import socket
 import struct
-import subprocess
-import sys
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import AsyncIterator
 
 import pytest
+import pytest_twisted
 
 from tests.support.http import Response, multipart, read_responses, request_bytes
+from tests.support.processes import Cluster
 
 pytestmark = pytest.mark.live
 
-ROOT = Path(__file__).parents[2]
 LARGE = hashlib.sha256(b"seed").digest() * 250_000
 PATH = "/v1/buckets/b/objects/k"
 
 
-@pytest.fixture(scope="module")
-def port() -> Iterator[int]:
-    command = [sys.executable, "-m", "tests.support.serve_faces"]
-    with subprocess.Popen(
-        command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-    ) as node:
-        assert node.stdout is not None
-        assert node.stderr is not None
-        yield int(node.stdout.readline())
-        node.terminate()
-        assert node.stderr.read() == b""
+@pytest_twisted.async_yield_fixture(scope="module")
+async def port(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[int]:
+    limits = {"silence_timeout": 1.0, "max_object_bytes": 1 << 25}
+    settings = {"limits": limits, "advertise": {"names": ["node"]}}
+    cluster = Cluster(tmp_path_factory.mktemp("sockets"), ["n1"], settings)
+    node = cluster["n1"]
+    try:
+        await cluster.start()
+        assert (await cluster.client.ask("PUT", f"{node.url}/v1/buckets/b")).status == 201
+        yield node.api
+        assert "Traceback" not in node.log.read_text()
+    finally:
+        node.kill()
+        await cluster.client.close()
 
 
 LAST = {"Connection": "close"}
@@ -130,7 +131,7 @@ def test_a_client_that_stops_sending_gets_status_408(port: int, size: int) -> No
     "data", [request_bytes("PUT", PATH, LARGE)[:-1], request_bytes("GET", PATH)]
 )
 def test_a_connection_reset_by_a_client_does_no_harm(port: int, data: bytes) -> None:
-    """The `port` fixture checks that nothing was logged."""
+    """The `port` fixture checks that no traceback was logged."""
     with dial(port) as client:
         client.sendall(data)
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

@@ -1,22 +1,28 @@
-"""A node's API for clients, in front of a coordinator in memory."""
+"""A node's API for clients, in front of a cluster in memory."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client
+from tests.support.rest import Calls, RestCluster
+
+three_nodes = pytest.mark.parametrize("cluster", [3], indirect=True)
+"""Marks a test whose `cluster` has three nodes."""
 
 
 @pytest.fixture
-def coordinator() -> FakeCoordinator:
-    """Return a coordinator with the bucket "b"."""
-    fake = FakeCoordinator()
-    fake.bucket("b")
-    return fake
+def cluster(request: pytest.FixtureRequest) -> RestCluster:
+    """Return one node with the bucket "b"."""
+    return RestCluster(getattr(request, "param", 1))
 
 
 @pytest.fixture
-def client(coordinator: FakeCoordinator) -> Client:
+def client(cluster: RestCluster) -> Client:
     """Return a connection to the API port."""
-    return Client(client_site(coordinator))
+    return cluster.connect()
+
+
+@pytest.fixture
+def calls(monkeypatch: pytest.MonkeyPatch) -> Calls:
+    return Calls(monkeypatch)

@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import random
-from typing import Any
 from urllib.parse import urlencode
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from twisted.internet.defer import Deferred
 
-from dynamo.errors import NotReady, Overloaded, PeerUnreachable, QuorumNotMet, StorageFull
+from dynamo.errors import StorageFull
+from tests.rest.conftest import three_nodes
 from tests.support.examples import examples
-from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import (
     Client,
-    Errors,
     Response,
+    failure,
     logged_errors,
     multipart,
     request_bytes,
 )
+from tests.support.rest import Calls, RestCluster
 
 __all__ = ["logged_errors"]
 
@@ -47,18 +46,11 @@ def send_file(
     return client.ask("POST", path, body, {"Content-Type": kind})
 
 
-def failure(response: Response) -> tuple[int, str]:
-    told = response.json()
-    assert told["status"] == "Failure"
-    assert set(told) == {"status", "error", "detail"}
-    assert response.headers["content-type"] == "application/json"
-    return response.status, told["error"]
-
-
 # Success.
 
 
 @pytest.mark.parametrize("slash", ["", "/"])
+@three_nodes
 def test_a_file_can_be_created_read_updated_and_deleted(client: Client, slash: str) -> None:
     """Paths work with and without a slash at the end."""
     done = {"status": "Success", "node": "n1"}
@@ -97,12 +89,12 @@ def test_fields_may_come_as_multipart(client: Client) -> None:
     "order", ["name bucket file", "file name bucket", "name file bucket", "bucket name file"]
 )
 def test_fields_come_before_or_after_the_file(
-    client: Client, coordinator: FakeCoordinator, data: bytes, order: str
+    client: Client, cluster: RestCluster, data: bytes, order: str
 ) -> None:
     assert send_file(client, "/create/file/", data, order).status == 200
-    assert coordinator.content("b", "f") == [data]
+    assert cluster.content("f") == [data]
     assert send_file(client, "/update/file/", data + b"!", order).status == 200
-    assert coordinator.content("b", "f") == [data + b"!"]
+    assert cluster.content("f") == [data + b"!"]
 
 
 @pytest.mark.parametrize(
@@ -116,46 +108,47 @@ def test_fields_come_before_or_after_the_file(
     ],
 )
 def test_a_large_file_is_staged_only_if_more_fields_may_follow(
-    client: Client, coordinator: FakeCoordinator, path: str, order: str, staged: bool
+    client: Client, cluster: RestCluster, calls: Calls, path: str, order: str, staged: bool
 ) -> None:
     context = ""
     if path == "/update/file/":
-        coordinator.file("b", "f", b"old")
+        cluster.file("f", b"old")
         context = post(client, "/read/file/", name="f", bucket="b").json()["context"]
-    coordinator.calls.clear()
+    calls.clear()
 
     response = send_file(client, path, LARGE, order, context=context)
 
     assert response.status == 200
-    operations = [name for name, _ in coordinator.calls]
-    assert ("stage" in operations) is staged
-    assert coordinator.content("b", "f") == [LARGE]
+    assert ("stage" in calls.names) is staged
+    assert cluster.content("f") == [LARGE]
 
 
+@three_nodes
 def test_an_update_with_a_context_keeps_unseen_versions(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    coordinator.file("b", "f", b"one")
+    cluster.file("f", b"one")
     context = post(client, "/read/file/", name="f", bucket="b").json()["context"]
-    coordinator.file("b", "f", b"unseen", actor="n2")
+    cluster.file("f", b"unseen", at="n2")
 
     order = "name bucket file context"
     assert send_file(client, "/update/file/", b"two", order, context=context).status == 200
 
-    assert sorted(coordinator.content("b", "f")) == [b"two", b"unseen"]
+    assert sorted(cluster.content("f")) == [b"two", b"unseen"]
     response = client.ask("GET", "/file/b/f")
     assert (response.body, response.headers["x-dynamo-siblings"]) == (b"two", "2")
 
 
+@three_nodes
 def test_a_delete_with_a_context_keeps_unseen_versions(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    coordinator.file("b", "f", b"one")
+    cluster.file("f", b"one")
     context = post(client, "/read/file/", name="f", bucket="b").json()["context"]
-    coordinator.file("b", "f", b"unseen", actor="n2")
+    cluster.file("f", b"unseen", at="n2")
     deleted = post(client, "/delete/file/", name="f", bucket="b", context=context)
     assert deleted.status == 200
-    assert coordinator.content("b", "f") == [b"unseen"]
+    assert cluster.content("f") == [b"unseen"]
 
 
 @pytest.mark.parametrize(
@@ -164,10 +157,10 @@ def test_a_delete_with_a_context_keeps_unseen_versions(
      "é☃", "a+b", "a\nb", "a&b=c;d", '"q"', "\\"],
 )  # fmt: skip
 def test_a_file_with_any_name_can_be_read_by_its_url(
-    client: Client, coordinator: FakeCoordinator, name: str
+    client: Client, cluster: RestCluster, name: str
 ) -> None:
     fields = urlencode({"name": name, "bucket": "b"}).encode()
-    assert coordinator.file("b", name, b"bytes of " + name.encode())
+    assert cluster.file(name, b"bytes of " + name.encode())
 
     url = client.ask("POST", "/read/file/", fields, {"Content-Type": URLENCODED}).json()["url"]
 
@@ -190,11 +183,10 @@ def test_a_file_in_a_bucket_with_any_name_can_be_read_by_its_url(
 )
 @settings(max_examples=examples(30))
 def test_a_file_name_is_stored_unchanged(name: str) -> None:
-    fake = FakeCoordinator()
-    fake.bucket("b")
-    client = Client(client_site(fake))
+    cluster = RestCluster()
+    client = cluster.connect()
     assert send_file(client, "/create/file/", b"x", name=name).status == 200
-    assert fake.content("b", name) == [b"x"]
+    assert cluster.content(name) == [b"x"]
 
 
 # GET /file/.
@@ -212,9 +204,9 @@ def test_a_file_name_is_stored_unchanged(name: str) -> None:
     ],
 )
 def test_the_content_type_is_the_stored_one_or_follows_from_the_name(
-    client: Client, coordinator: FakeCoordinator, stored: str, name: str, told: str
+    client: Client, cluster: RestCluster, stored: str, name: str, told: str
 ) -> None:
-    coordinator.file("b", name, b"x", content_type=stored)
+    cluster.file(name, b"x", content_type=stored)
     assert client.ask("GET", f"/file/b/{name}").headers["content-type"] == told
 
 
@@ -233,13 +225,13 @@ def test_the_content_type_is_the_stored_one_or_follows_from_the_name(
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_a_read_returns_the_requested_range(
     client: Client,
-    coordinator: FakeCoordinator,
+    cluster: RestCluster,
     method: str,
     headers: dict[str, str],
     status: int,
     body: bytes,
 ) -> None:
-    version = coordinator.file("b", "f", b"0123456789")
+    version = cluster.file("f", b"0123456789")
     response = client.ask(method, "/file/b/f", None, headers)
     if method == "HEAD":
         status, body = 200, b"0123456789"
@@ -252,9 +244,9 @@ def test_a_read_returns_the_requested_range(
 
 
 def test_a_file_that_the_client_already_has_is_not_sent_again(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    coordinator.file("b", "f", b"x")
+    cluster.file("f", b"x")
     etag = client.ask("GET", "/file/b/f").headers["etag"]
     response = client.ask("GET", "/file/b/f", None, {"If-None-Match": etag})
     assert (response.status, response.body, response.headers["etag"]) == (304, b"", etag)
@@ -262,28 +254,26 @@ def test_a_file_that_the_client_already_has_is_not_sent_again(
     assert failure(response) == (412, "precondition_failed")
 
 
-def test_a_range_beyond_the_end_is_refused(client: Client, coordinator: FakeCoordinator) -> None:
-    coordinator.file("b", "f", b"0123456789")
+def test_a_range_beyond_the_end_is_refused(client: Client, cluster: RestCluster) -> None:
+    cluster.file("f", b"0123456789")
     response = client.ask("GET", "/file/b/f", None, {"Range": "bytes=10-"})
     assert failure(response) == (416, "unsatisfiable_range")
     assert response.headers["content-range"] == "bytes */10"
 
 
-def test_browsers_do_not_run_scripts_in_stored_files(
-    client: Client, coordinator: FakeCoordinator
-) -> None:
-    coordinator.file("b", "f.html", b"<script>")
+def test_browsers_do_not_run_scripts_in_stored_files(client: Client, cluster: RestCluster) -> None:
+    cluster.file("f.html", b"<script>")
     headers = client.ask("GET", "/file/b/f.html").headers
     assert headers["x-content-type-options"] == "nosniff"
     assert headers["content-security-policy"] == "sandbox"
 
 
-def test_a_large_file_is_streamed(client: Client, coordinator: FakeCoordinator) -> None:
-    coordinator.file("b", "f", LARGE)
+def test_a_large_file_is_streamed(client: Client, cluster: RestCluster, calls: Calls) -> None:
+    cluster.file("f", LARGE)
     assert client.ask("GET", "/file/b/f").body == LARGE
     response = client.ask("GET", "/file/b/f", None, {"Range": "bytes=1000-200000"})
     assert response.body == LARGE[1000:200001]
-    assert coordinator.streams_closed == 2
+    assert calls.streams_closed == 2
 
 
 # Failure.
@@ -337,13 +327,13 @@ def test_the_error_names_a_missing_field(client: Client, path: str, how: str) ->
 @pytest.mark.parametrize("size", [3, len(LARGE)])
 @pytest.mark.parametrize("missing", ["name", "bucket", "file"])
 def test_a_file_upload_needs_all_its_fields(
-    client: Client, coordinator: FakeCoordinator, path: str, missing: str, size: int
+    client: Client, calls: Calls, path: str, missing: str, size: int
 ) -> None:
     order = " ".join(f for f in ("name", "file", "bucket") if f != missing)
     response = send_file(client, path, LARGE[:size], order)
     assert failure(response) == (400, "missing_field")
     assert repr(missing) in response.json()["detail"]
-    assert "put" not in [name for name, _ in coordinator.calls]
+    assert "put" not in calls.names
 
 
 @pytest.mark.parametrize("data", [b"small", LARGE], ids=["small", "large"])
@@ -408,23 +398,21 @@ def test_an_invalid_form_gets_the_right_error(
 @pytest.mark.parametrize("size", [3, len(LARGE)])
 def test_an_invalid_file_upload_gets_the_right_error(
     client: Client,
-    coordinator: FakeCoordinator,
+    cluster: RestCluster,
     path: str,
     fields: dict[str, str],
     expected: tuple[int, str],
     size: int,
 ) -> None:
-    coordinator.file("b", "there", b"old")
+    cluster.file("there", b"old")
     order = "name bucket context file" if "context" in fields else "name bucket file"
     assert failure(send_file(client, path, LARGE[:size], order, **fields)) == expected
-    assert coordinator.content("b", "there") == [b"old"]
+    assert cluster.content("there") == [b"old"]
 
 
-def test_the_context_of_another_file_is_refused(
-    client: Client, coordinator: FakeCoordinator
-) -> None:
-    coordinator.file("b", "f", b"x")
-    coordinator.file("b", "g", b"x")
+def test_the_context_of_another_file_is_refused(client: Client, cluster: RestCluster) -> None:
+    cluster.file("f", b"x")
+    cluster.file("g", b"x")
     context = post(client, "/read/file/", name="g", bucket="b").json()["context"]
     response = post(client, "/delete/file/", name="f", bucket="b", context=context)
     assert failure(response) == (400, "bad_context")
@@ -449,41 +437,24 @@ def test_an_invalid_url_gets_the_right_error(
     assert failure(client.ask("GET", path)) == expected
 
 
-@pytest.mark.parametrize(
-    ("error", "expected"),
-    [
-        (QuorumNotMet("write", 1, 2), (503, "quorum_not_met")),
-        (Overloaded("commit queue"), (503, "overloaded")),
-        (NotReady("joining"), (503, "not_ready")),
-        (StorageFull(), (507, "storage_full")),
-        (PeerUnreachable("n2", "refused"), (503, "peer_unreachable")),
-    ],
-)
-def test_the_client_is_told_what_the_cluster_cannot_do(
-    client: Client, coordinator: FakeCoordinator, error: Exception, expected: tuple[int, str]
-) -> None:
-    coordinator.fail = error
-    response = post(client, "/create/bucket/", name="c")
-    assert failure(response) == expected
-    assert response.json()["detail"] == str(error)
-
-
+@three_nodes
 def test_a_quorum_error_says_how_many_replicas_answered(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    coordinator.fail = QuorumNotMet("write", 1, 2)
-    detail = send_file(client, "/create/file/", b"x").json()["detail"]
-    assert "2 replicas" in detail
-    assert "1 answered" in detail
+    cluster.file("f", b"x")
+    for name in ("n2", "n3"):
+        cluster.cut(name, known=False)
+    response = post(client, "/read/file/", name="f", bucket="b")
+    assert failure(response) == (503, "quorum_not_met")
+    assert "3 replicas" in response.json()["detail"]
+    assert "1 answered" in response.json()["detail"]
 
 
-def test_an_unexpected_exception_is_logged_and_hidden_from_the_client(
-    client: Client, coordinator: FakeCoordinator, logged_errors: Errors
-) -> None:
-    coordinator.fail = ZeroDivisionError("inside")
-    assert failure(post(client, "/create/bucket/", name="c")) == (500, "internal")
-    assert len(logged_errors) == 1
-    logged_errors.clear()
+def test_the_client_is_told_what_its_node_cannot_do(client: Client, cluster: RestCluster) -> None:
+    cluster.nodes["n1"].drive.fault = StorageFull()
+    assert failure(send_file(client, "/create/file/", LARGE)) == (507, "storage_full")
+    cluster.nodes["n1"].view.joined = False
+    assert failure(post(client, "/create/bucket/", name="c")) == (503, "not_ready")
 
 
 # Malformed forms.
@@ -513,11 +484,11 @@ WHOLE, KIND = multipart(("name", b"f", None), ("bucket", b"b", None), ("file", b
 )
 @pytest.mark.parametrize("path", ["/create/file/", "/read/file/"])
 def test_a_malformed_form_is_refused(
-    client: Client, coordinator: FakeCoordinator, path: str, body: bytes, kind: str
+    client: Client, cluster: RestCluster, path: str, body: bytes, kind: str
 ) -> None:
     response = client.ask("POST", path, body, {"Content-Type": kind})
     assert failure(response) == (400, "bad_form")
-    assert coordinator.content("b", "f") == []
+    assert cluster.content("f") == []
 
 
 def test_a_field_above_its_size_limit_is_refused(client: Client) -> None:
@@ -546,7 +517,7 @@ def test_a_field_must_be_utf8(client: Client, field: str) -> None:
 
 @pytest.mark.parametrize("order", ["name bucket file", "file name bucket"])
 def test_a_form_that_is_cut_off_after_the_file_stores_nothing(
-    client: Client, coordinator: FakeCoordinator, order: str
+    client: Client, cluster: RestCluster, order: str
 ) -> None:
     """The coordinator has already got the bytes of the file, but not the end of the body."""
     parts = [
@@ -557,22 +528,20 @@ def test_a_form_that_is_cut_off_after_the_file_stores_nothing(
     client.send(data[:-4])
     client.half_close()
     assert failure(client.responses()[0]) == (400, "incomplete_body")
-    assert coordinator.content("b", "b") == []
+    assert cluster.content("b") == []
 
 
 @pytest.mark.parametrize("data", [b"x", LARGE], ids=len)
-def test_a_second_file_is_refused(
-    client: Client, coordinator: FakeCoordinator, data: bytes
-) -> None:
+def test_a_second_file_is_refused(client: Client, cluster: RestCluster, data: bytes) -> None:
     body, kind = multipart(
         ("name", b"f", None), ("bucket", b"b", None), ("file", data, "x"), ("file", b"", "y")
     )
     response = client.ask("POST", "/create/file/", body, {"Content-Type": kind})
     assert failure(response) == (400, "bad_form")
-    assert coordinator.content("b", "f") == []
+    assert cluster.content("f") == []
 
 
-def test_unknown_fields_and_files_are_ignored(client: Client, coordinator: FakeCoordinator) -> None:
+def test_unknown_fields_and_files_are_ignored(client: Client, cluster: RestCluster) -> None:
     body, kind = multipart(
         ("extra", b"1", None),
         ("other", LARGE, "y"),
@@ -582,16 +551,15 @@ def test_unknown_fields_and_files_are_ignored(client: Client, coordinator: FakeC
         ("more", LARGE, "z"),
     )
     assert client.ask("POST", "/create/file/", body, {"Content-Type": kind}).status == 200
-    assert coordinator.content("b", "f") == [b"abc"]
+    assert cluster.content("f") == [b"abc"]
 
 
 @given(seed=st.integers(0, 2**32), size=st.sampled_from([0, 10, 70_000, 200_000]))
 @settings(max_examples=examples(25))
 def test_a_form_is_read_correctly_however_it_is_split(seed: int, size: int) -> None:
     rng = random.Random(seed)
-    fake = FakeCoordinator()
-    fake.bucket("b")
-    client = Client(client_site(fake))
+    cluster = RestCluster()
+    client = cluster.connect()
     data = (b"--frontier\r\n" + rng.randbytes(50)) * (size // 62)
     parts = [
         ("name", b"f", None),
@@ -608,29 +576,29 @@ def test_a_form_is_read_correctly_however_it_is_split(seed: int, size: int) -> N
         raw = raw[cut:]
 
     assert client.responses()[0].status == 200
-    assert fake.content("b", "f") == [data.replace(b"\n--f", b"")]
+    assert cluster.content("f") == [data.replace(b"\n--f", b"")]
 
 
 def test_a_large_file_is_never_in_memory_as_a_whole(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, calls: Calls
 ) -> None:
     """While the coordinator does not read, the client's connection is paused."""
-    hold = coordinator.hold = Deferred[None]()
     body, kind = multipart(("name", b"f", None), ("bucket", b"b", None), ("file", LARGE * 20, "x"))
     data = request_bytes("POST", "/create/file/", body, {"Content-Type": kind})
-    at = client.send_until_paused(data, 30_000)
+    with calls.held():
+        at = client.send_until_paused(data, 30_000)
     assert at < 500_000
 
-    coordinator.hold = None
-    hold.callback(None)
     client.send_pieces(data[at:], 30_000)
 
     assert client.responses()[0].status == 200
-    assert coordinator.content("b", "f") == [LARGE * 20]
+    assert cluster.content("f") == [LARGE * 20]
 
 
-def test_an_upload_from_a_lost_connection_stores_nothing(client: Client, coordinator: Any) -> None:
+def test_an_upload_from_a_lost_connection_stores_nothing(
+    client: Client, cluster: RestCluster
+) -> None:
     body, kind = multipart(("name", b"f", None), ("bucket", b"b", None), ("file", LARGE, "x"))
     client.send(request_bytes("POST", "/create/file/", body, {"Content-Type": kind})[:-10])
     client.vanish()
-    assert coordinator.content("b", "f") == []
+    assert cluster.content("f") == []

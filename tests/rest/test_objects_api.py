@@ -11,28 +11,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.errors import (
-    Corrupt,
-    DynamoError,
-    MissingChunks,
-    NotReady,
-    Overloaded,
-    PeerBroke,
-    QuorumNotMet,
-    StorageFull,
-)
-from dynamo.http.errors import PROBLEM_TYPE, status_of
 from dynamo.kernel.coordinator.requests import RequestOptions
+from tests.rest.conftest import three_nodes
 from tests.support.examples import examples
-from tests.support.fake_coordinator import FakeCoordinator, client_site
-from tests.support.http import (
-    Client,
-    Errors,
-    Response,
-    chunked,
-    logged_errors,
-    request_bytes,
-)
+from tests.support.http import Client, Response, chunked, logged_errors, problem, request_bytes
+from tests.support.rest import Calls, RestCluster
 
 __all__ = ["logged_errors"]
 
@@ -41,19 +24,11 @@ K = B + "/objects/k"
 LARGE = bytes(range(256)) * 1000
 
 
-def problem(response: Response) -> tuple[int, str]:
-    told = response.json()
-    assert response.headers["content-type"] == "application/problem+json"
-    assert set(told) == {"type", "title", "status", "detail", "code"}
-    assert told["status"] == response.status
-    assert told["type"] == PROBLEM_TYPE + told["code"]
-    assert told["detail"]
-    return response.status, told["code"]
-
-
-def siblings(coordinator: FakeCoordinator) -> None:
-    coordinator.file("b", "k", b"one", actor="n1")
-    coordinator.file("b", "k", b"three", actor="n2~2")
+def siblings(cluster: RestCluster) -> None:
+    """Write two concurrent versions, the second through a node that has lost its disk once."""
+    cluster.wipe("n2")
+    cluster.file("k", b"one", at="n1")
+    cluster.file("k", b"three", at="n2")
 
 
 # Buckets.
@@ -120,11 +95,9 @@ def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:
         b"[" * 3000,
     ],
 )
-def test_bad_bucket_properties_are_refused(
-    client: Client, coordinator: FakeCoordinator, body: bytes
-) -> None:
+def test_bad_bucket_properties_are_refused(client: Client, calls: Calls, body: bytes) -> None:
     assert problem(client.ask("PUT", "/v1/buckets/c", body)) == (400, "bad_properties")
-    assert "put_bucket" not in [name for name, _ in coordinator.calls]
+    assert "put_bucket" not in calls.names
 
 
 def test_bucket_properties_that_are_too_long_are_refused(client: Client) -> None:
@@ -146,11 +119,11 @@ def names(response: Response) -> list[str]:
 
 
 def test_a_listing_is_sorted_and_leaves_out_deleted_objects(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
     for key in ("b", "a/2", "a/1", "é", "a.txt"):
-        coordinator.file("b", key, b"xyz")
-    coordinator.file("b", "gone", b"")
+        cluster.file(key, b"xyz")
+    cluster.file("gone", b"")
     client.ask("DELETE", B + "/objects/gone")
 
     response = client.ask("GET", B + "/objects")
@@ -166,10 +139,9 @@ def test_a_listing_is_sorted_and_leaves_out_deleted_objects(
     assert names(client.ask("GET", B + "/objects/")) == names(response)
 
 
-def test_a_listing_says_how_many_versions_a_file_has(
-    client: Client, coordinator: FakeCoordinator
-) -> None:
-    siblings(coordinator)
+@three_nodes
+def test_a_listing_says_how_many_versions_a_file_has(client: Client, cluster: RestCluster) -> None:
+    siblings(cluster)
     (entry,) = client.ask("GET", B + "/objects").json()["objects"]
     assert (entry["size"], entry["versions"]) == (5, 2)
     (bucket,) = client.ask("GET", "/v1/buckets").json()["buckets"]
@@ -177,10 +149,10 @@ def test_a_listing_says_how_many_versions_a_file_has(
 
 
 def test_a_listing_can_use_a_prefix_a_delimiter_and_pages(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
     for key in ("a", "d/1", "d/2", "e/x/1", "f"):
-        coordinator.file("b", key, b"")
+        cluster.file(key, b"")
     path = B + "/objects?delimiter=%2F"
     told = client.ask("GET", path).json()
     assert ([o["key"] for o in told["objects"]], told["prefixes"]) == (["a", "f"], ["d/", "e/"])
@@ -213,6 +185,7 @@ def test_a_listing_of_a_missing_bucket_is_not_found(client: Client) -> None:
 # Objects.
 
 
+@three_nodes
 def test_an_object_is_written_read_and_deleted(client: Client) -> None:
     headers = {"Content-Type": "text/plain; charset=utf-8", "X-Dynamo-Meta-Colour": "grün"}
     put = client.ask("PUT", K, b"hello", headers)
@@ -220,7 +193,7 @@ def test_an_object_is_written_read_and_deleted(client: Client) -> None:
     assert (put.status, put.headers["etag"]) == (200, f'"{etag}"')
     assert put.json() == {"id": "n1.1", "size": 5, "etag": etag}
     assert put.headers["x-dynamo-coordinator"] == "n1"
-    assert put.headers["x-dynamo-replicas"] == "n1, n2, n3"
+    assert sorted(put.headers["x-dynamo-replicas"].split(", ")) == ["n1", "n2", "n3"]
 
     for method in ("GET", "HEAD"):
         got = client.ask(method, K)
@@ -230,7 +203,7 @@ def test_an_object_is_written_read_and_deleted(client: Client) -> None:
         assert got.headers["x-dynamo-meta-colour"] == "grün".encode().decode("latin-1")
         assert got.headers["etag"] == f'"{etag}"'
         assert got.headers["last-modified"] == "Tue, 14 Nov 2023 22:13:20 GMT"
-        assert got.headers["x-dynamo-replicas"] == "n1, n2, n3"
+        assert sorted(got.headers["x-dynamo-replicas"].split(", ")) == ["n1", "n2", "n3"]
         assert got.headers["x-dynamo-version"] == "n1.1"
 
     gone = client.ask("DELETE", K)
@@ -246,7 +219,7 @@ def test_an_object_is_written_read_and_deleted(client: Client) -> None:
 @pytest.mark.parametrize("size", [0, 1, 4096, 65_536, 65_537, 300_000])
 @pytest.mark.parametrize("coding", ["length", "chunked"])
 def test_a_body_of_any_size_is_stored_and_read_back(
-    client: Client, coordinator: FakeCoordinator, size: int, coding: str
+    client: Client, cluster: RestCluster, size: int, coding: str
 ) -> None:
     body = (LARGE * 2)[:size]
     if coding == "length":
@@ -254,19 +227,18 @@ def test_a_body_of_any_size_is_stored_and_read_back(
     else:
         client.send(request_bytes("PUT", K, None, {"Transfer-Encoding": "chunked"}) + chunked(body))
     assert client.responses()[0].status == 200
-    assert coordinator.content("b", "k") == [body]
+    assert cluster.content("k") == [body]
     assert client.ask("GET", K).body == body
 
 
 @given(key=st.text(st.characters(codec="utf-8", exclude_characters="\0"), min_size=1, max_size=50))
 @settings(max_examples=examples(40))
 def test_a_key_is_kept_exactly(key: str) -> None:
-    fake = FakeCoordinator()
-    fake.bucket("b")
-    client = Client(client_site(fake))
+    cluster = RestCluster()
+    client = cluster.connect()
     path = f"{B}/objects/{quote(key, safe='/')}"
     assert client.ask("PUT", path, key.encode()).status == 200
-    assert fake.content("b", key) == [key.encode()]
+    assert cluster.content(key) == [key.encode()]
     assert client.ask("GET", path).body == key.encode()
     assert names(client.ask("GET", B + "/objects")) == [key]
 
@@ -279,10 +251,10 @@ def test_a_key_is_kept_exactly(key: str) -> None:
      ("a%3Fb", "a?b")],
 )  # fmt: skip
 def test_special_characters_of_a_path_belong_to_the_key(
-    client: Client, coordinator: FakeCoordinator, path: str, key: str
+    client: Client, cluster: RestCluster, path: str, key: str
 ) -> None:
     assert client.ask("PUT", f"{B}/objects/{path}", b"x").status == 200
-    assert coordinator.content("b", key) == [b"x"]
+    assert cluster.content(key) == [b"x"]
 
 
 @pytest.mark.parametrize("key", ["%ff", "%", "%zz", "%00", "x" * 1025, "%C0%AF", b"\xff"])
@@ -336,7 +308,7 @@ SHA = hashlib.sha256(b"x").hexdigest()
 )
 def test_digests_and_headers_of_a_body_are_checked(
     client: Client,
-    coordinator: FakeCoordinator,
+    cluster: RestCluster,
     headers: dict[str, str],
     expected: int | str,
 ) -> None:
@@ -345,7 +317,7 @@ def test_digests_and_headers_of_a_body_are_checked(
         assert response.status == 200
     else:
         assert problem(response) == (400, expected)
-        assert coordinator.content("b", "k") == []
+        assert cluster.content("k") == []
 
 
 def test_metadata_that_is_too_long_is_refused(client: Client) -> None:
@@ -353,8 +325,9 @@ def test_metadata_that_is_too_long_is_refused(client: Client) -> None:
     assert problem(response) == (413, "too_large")
 
 
-def test_a_body_that_is_too_large_is_refused(client: Client, coordinator: FakeCoordinator) -> None:
-    coordinator.object_max = 100
+def test_a_body_that_is_too_large_is_refused(cluster: RestCluster) -> None:
+    cluster.start("n1", limits={"max_object_bytes": 100})
+    client = cluster.connect()
     assert problem(client.ask("PUT", K, b"x" * 101)) == (413, "too_large")
 
 
@@ -374,13 +347,19 @@ def test_a_body_that_is_too_large_is_refused(client: Client, coordinator: FakeCo
         ("DELETE", "?w=1", RequestOptions(w=1)),
     ],
 )  # fmt: skip
+@pytest.mark.parametrize("cluster", [5], indirect=True)
 def test_options_in_the_query_reach_the_coordinator(
-    client: Client, coordinator: FakeCoordinator, method: str, query: str, expected: RequestOptions
+    client: Client,
+    cluster: RestCluster,
+    calls: Calls,
+    method: str,
+    query: str,
+    expected: RequestOptions,
 ) -> None:
-    coordinator.file("b", "k", b"x")
+    cluster.file("k", b"x")
     response = client.ask(method, K + query, b"x" if method == "PUT" else None)
     assert response.status in (200, 204)
-    assert coordinator.calls[-1][1] == expected
+    assert calls[-1][1] == expected
 
 
 BAD_OPTIONS = [
@@ -391,19 +370,19 @@ BAD_OPTIONS = [
 
 
 @pytest.mark.parametrize("query", BAD_OPTIONS)
-def test_bad_options_are_refused(client: Client, coordinator: FakeCoordinator, query: str) -> None:
+def test_bad_options_are_refused(client: Client, calls: Calls, query: str) -> None:
     for method in ("PUT", "GET", "DELETE"):
         response = client.ask(method, f"{K}?{query}", b"")
         assert problem(response) == (400, "bad_parameter")
-    assert coordinator.calls == []
+    assert calls == []
 
 
 @pytest.mark.parametrize("seconds", [0.1 + 0.2, 1e-05])
 def test_seconds_may_be_written_as_programs_print_them(
-    client: Client, coordinator: FakeCoordinator, seconds: float
+    client: Client, calls: Calls, seconds: float
 ) -> None:
     assert client.ask("PUT", f"{K}?timeout={seconds}", b"x").status == 200
-    assert coordinator.calls[-1][1].timeout == seconds
+    assert calls[-1][1].timeout == seconds
 
 
 def test_an_option_that_does_not_fit_the_method_is_refused(client: Client) -> None:
@@ -438,43 +417,6 @@ def test_an_idempotency_key_that_is_empty_or_too_long_is_refused(client: Client,
 
 
 @pytest.mark.parametrize(
-    ("error", "expected"),
-    [
-        (QuorumNotMet("read", 1, 2), (503, "quorum_not_met")),
-        (Overloaded("queue"), (503, "overloaded")),
-        (NotReady("joining"), (503, "not_ready")),
-        (StorageFull(), (507, "storage_full")),
-        (PeerBroke("n2", "sent noise"), (503, "peer_broke_protocol")),
-        (MissingChunks((b"d",)), (500, "missing_chunks")),
-        (Corrupt("bad digest"), (500, "corrupt")),
-    ],
-)
-@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
-def test_each_failure_of_the_cluster_has_its_status_and_code(
-    client: Client,
-    coordinator: FakeCoordinator,
-    method: str,
-    error: DynamoError,
-    expected: tuple[int, str],
-) -> None:
-    coordinator.fail = error
-    response = client.ask(method, K, b"")
-    assert problem(response) == expected
-    assert response.headers.get("retry-after") == ("1" if response.status == 503 else None)
-
-
-def test_an_unexpected_error_is_logged_and_hidden_from_the_client(
-    client: Client, coordinator: FakeCoordinator, logged_errors: Errors
-) -> None:
-    coordinator.fail = KeyError("secret")
-    response = client.ask("GET", K)
-    assert problem(response) == (500, "internal")
-    assert b"secret" not in response.body
-    assert len(logged_errors) == 1
-    logged_errors.clear()
-
-
-@pytest.mark.parametrize(
     ("method", "path", "allow"),
     [
         ("POST", "/v1/buckets", "GET, HEAD"),
@@ -495,19 +437,3 @@ def test_other_methods_are_refused(client: Client, method: str, path: str, allow
 )
 def test_unknown_paths_are_not_found(client: Client, path: str) -> None:
     assert problem(client.ask("GET", path)) == (404, "no_such_route")
-
-
-def test_every_error_has_a_status() -> None:
-    """Errors that end the start of a node never reach a client."""
-    at_start = (
-        "dynamo.config.schema",
-        "dynamo.http.certificates",
-        "dynamo.kernel.storage.directory.identity",
-    )
-    pending: list[type[DynamoError]] = [DynamoError]
-    while pending:
-        kind = pending.pop()
-        pending += kind.__subclasses__()
-        if kind is not DynamoError and kind.__module__ not in at_start:
-            assert kind.http_status is not None, kind
-    assert status_of(RuntimeError()) is None

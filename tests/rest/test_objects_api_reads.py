@@ -9,22 +9,29 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
+from dynamo.http.request import SEND_BYTES
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.rest import object_response
-from tests.rest.test_objects_api import LARGE, B, K, problem, siblings
-from tests.support.fake_coordinator import FakeCoordinator
+from tests.rest.conftest import three_nodes
+from tests.rest.test_objects_api import LARGE, B, K, siblings
+from tests.support.cluster import body_of
 from tests.support.http import (
     Client,
+    problem,
     read_responses,
     request_bytes,
 )
+from tests.support.rest import Calls, RestCluster
 
 # Versions.
 
 
+@three_nodes
 def test_a_read_of_siblings_answers_with_the_list_of_them(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    siblings(coordinator)
+    siblings(cluster)
 
     response = client.ask("GET", K)
 
@@ -55,61 +62,61 @@ def test_a_read_of_siblings_answers_with_the_list_of_them(
     assert problem(client.ask("GET", K + "?version=n9.9")) == (404, "no_such_version")
 
 
+@three_nodes
 def test_a_write_with_a_context_replaces_only_the_siblings_it_covers(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    siblings(coordinator)
+    siblings(cluster)
     context = client.ask("GET", K).headers["x-dynamo-context"]
-    coordinator.file("b", "k", b"unseen", actor="n3")
+    cluster.file("k", b"unseen", at="n3")
 
     assert client.ask("PUT", K, b"merged", {"X-Dynamo-Context": context}).status == 200
 
-    assert sorted(coordinator.content("b", "k")) == [b"merged", b"unseen"]
+    assert sorted(cluster.content("k")) == [b"merged", b"unseen"]
 
 
+@three_nodes
 def test_a_delete_with_a_context_deletes_only_the_siblings_it_covers(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    siblings(coordinator)
+    siblings(cluster)
     context = client.ask("GET", K).headers["x-dynamo-context"]
-    coordinator.file("b", "k", b"unseen", actor="n3")
+    cluster.file("k", b"unseen", at="n3")
     assert client.ask("DELETE", K, None, {"X-Dynamo-Context": context}).status == 204
-    assert coordinator.content("b", "k") == [b"unseen"]
+    assert cluster.content("k") == [b"unseen"]
 
 
+@three_nodes
 def test_a_write_without_a_context_replaces_all_siblings(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    siblings(coordinator)
+    siblings(cluster)
     assert client.ask("PUT", K, b"all").status == 200
-    assert coordinator.content("b", "k") == [b"all"]
+    assert cluster.content("k") == [b"all"]
 
 
+@three_nodes
 def test_a_write_with_the_context_of_a_missing_object_replaces_nothing(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
     context = client.ask("GET", K).headers["x-dynamo-context"]
-    coordinator.file("b", "k", b"meanwhile", actor="n2")
+    cluster.file("k", b"meanwhile", at="n2")
     assert client.ask("PUT", K, b"mine", {"X-Dynamo-Context": context}).status == 200
-    assert len(coordinator.content("b", "k")) == 2
+    assert len(cluster.content("k")) == 2
 
 
 @pytest.mark.parametrize("token", ["", "x", "!!", "é", "A" * 20_000])
-def test_a_malformed_context_is_refused(
-    client: Client, coordinator: FakeCoordinator, token: str
-) -> None:
-    coordinator.file("b", "k", b"x")
+def test_a_malformed_context_is_refused(client: Client, cluster: RestCluster, token: str) -> None:
+    cluster.file("k", b"x")
     for method in ("PUT", "DELETE"):
         response = client.ask(method, K, b"", {"X-Dynamo-Context": token})
         assert problem(response) == (400, "bad_context")
-    assert coordinator.content("b", "k") == [b"x"]
+    assert cluster.content("k") == [b"x"]
 
 
-def test_a_context_of_another_object_is_refused(
-    client: Client, coordinator: FakeCoordinator
-) -> None:
-    coordinator.file("b", "k", b"x")
-    coordinator.file("b", "other", b"x")
+def test_a_context_of_another_object_is_refused(client: Client, cluster: RestCluster) -> None:
+    cluster.file("k", b"x")
+    cluster.file("other", b"x")
     context = client.ask("GET", B + "/objects/other").headers["x-dynamo-context"]
     response = client.ask("PUT", K, b"", {"X-Dynamo-Context": context})
     assert problem(response) == (400, "bad_context")
@@ -123,15 +130,14 @@ def test_a_context_of_another_object_is_refused(
 )
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("path", [K, B])
-def test_a_conditional_write_is_refused(
-    client: Client, coordinator: FakeCoordinator, path: str, method: str, header: str
+def test_a_condition_that_the_bucket_cannot_heed_is_refused(
+    client: Client, cluster: RestCluster, path: str, method: str, header: str
 ) -> None:
-    """Conditions of writes are not implemented. If they were ignored, the client would lose data
-    that it meant to keep."""
-    coordinator.file("b", "k", b"x")
+    """If it were ignored, the client would lose data that it meant to keep."""
+    cluster.file("k", b"x")
     response = client.ask(method, path, b"", {header: "*"})
     assert problem(response) == (501, "not_implemented")
-    assert coordinator.content("b", "k") == [b"x"]
+    assert cluster.content("k") == [b"x"]
 
 
 @pytest.mark.parametrize(
@@ -156,15 +162,13 @@ def test_a_conditional_write_is_refused(
 @pytest.mark.parametrize("inline", [True, False])
 def test_a_read_can_have_conditions_and_a_range(
     client: Client,
-    coordinator: FakeCoordinator,
+    cluster: RestCluster,
     headers: dict[str, str],
     status: int,
     body: bytes | None,
     inline: bool,
 ) -> None:
-    coordinator.inline_max = 100 if inline else 0
-    coordinator.piece = 3
-    etag = f'"{coordinator.file("b", "k", b"0123456789").etag}"'
+    etag = f'"{cluster.file("k", b"0123456789", in_chunks=not inline).etag}"'
     sent = {name: value.replace("ETAG", etag) for name, value in headers.items()}
 
     response = client.ask("GET", K, None, sent)
@@ -181,8 +185,8 @@ def test_a_read_can_have_conditions_and_a_range(
         assert response.headers["content-range"] == "bytes */10"
 
 
-def test_an_empty_object_has_no_range(client: Client, coordinator: FakeCoordinator) -> None:
-    coordinator.file("b", "k", b"")
+def test_an_empty_object_has_no_range(client: Client, cluster: RestCluster) -> None:
+    cluster.file("k", b"")
     assert client.ask("GET", K, None, {"Range": "bytes=0-"}).status == 416
     assert client.ask("GET", K).body == b""
 
@@ -191,11 +195,11 @@ def test_an_empty_object_has_no_range(client: Client, coordinator: FakeCoordinat
 
 
 def test_a_stream_that_fails_before_its_first_byte_answers_with_an_error(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster
 ) -> None:
-    coordinator.file("b", "k", LARGE)
-    coordinator.fail_stream_after = 0
-    assert problem(client.ask("GET", K)) == (503, "quorum_not_met")
+    cluster.file("k", LARGE)
+    cluster.nodes["n1"].chunks.stored.clear()
+    assert problem(client.ask("GET", K)) == (500, "missing_chunks")
     assert not client.wire.aborted
 
 
@@ -213,85 +217,104 @@ def test_a_stream_can_be_closed_while_it_waits_for_a_piece() -> None:
     stream.close()
 
 
+def replace_after_each_read(
+    cluster: RestCluster, monkeypatch: pytest.MonkeyPatch, bodies: list[bytes]
+) -> None:
+    """Let another client store the next of these bodies whenever a read has found the file."""
+    get = Coordinator.get
+
+    async def get_and_replace(*args: Any, **more: Any) -> Any:
+        found = await get(*args, **more)
+        if bodies:
+            await cluster.put_later("n1", "k", bodies.pop(0))
+            for digest in found.record.siblings()[0].chunks:
+                cluster.nodes["n1"].chunks.stored.pop(digest, None)  # The node takes its time.
+        return found
+
+    monkeypatch.setattr(Coordinator, "get", get_and_replace)
+
+
 def test_a_read_answers_with_the_new_version_if_the_object_is_replaced_meanwhile(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The chunks of the old version are deleted, so the read starts again."""
-    coordinator.file("b", "k", LARGE)
-    coordinator.replaced = [LARGE[::-1], b"new" * 100_000]
+    cluster.file("k", LARGE)
+    replace_after_each_read(cluster, monkeypatch, [LARGE[::-1], b"new" * 100_000])
     answer = client.ask("GET", K)
     assert (answer.status, answer.body) == (200, b"new" * 100_000)
 
 
 def test_a_read_fails_after_some_attempts_if_chunks_are_missing(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    coordinator.file("b", "k", LARGE)
-    coordinator.replaced = [LARGE] * 10
+    cluster.file("k", LARGE)
+    left = [bytes([number]) + LARGE for number in range(10)]
+    replace_after_each_read(cluster, monkeypatch, left)
     assert problem(client.ask("GET", K)) == (500, "missing_chunks")
-    assert len(coordinator.replaced) == 7
+    assert len(left) == 7
 
 
 def test_a_stream_that_fails_after_its_first_byte_breaks_the_connection(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, calls: Calls
 ) -> None:
-    coordinator.file("b", "k", LARGE)
-    coordinator.fail_stream_after = 32 * 1024
+    version = cluster.file("k", body_of(8 * CHUNK_BYTES))
+    del cluster.nodes["n1"].chunks.stored[version.chunks[-1]]
     client.send(request_bytes("GET", K))
     assert client.wire.value().startswith(b"HTTP/1.1 200 OK")
     assert read_responses(client.wire.value()) == []
     assert client.wire.aborted
-    assert coordinator.streams_closed == 1
+    assert calls.streams_closed == 1
 
 
 @pytest.mark.parametrize("size", [200_000, 300_000])
 def test_a_stream_of_the_wrong_length_breaks_the_connection(
-    client: Client, coordinator: FakeCoordinator, size: int
+    client: Client, cluster: RestCluster, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    version = coordinator.file("b", "k", LARGE)
-    coordinator._bytes[version.write] = (LARGE * 2)[:size]
-    coordinator.file("b", "other", LARGE, size=300_000)
-    path = K if size < len(LARGE) else B + "/objects/other"
-    client.send(request_bytes("GET", path))
+    async def stream(*_: object) -> AsyncIterator[bytes]:
+        yield bytes(100_000)
+        yield bytes(size - 100_000)
+
+    cluster.file("k", LARGE)
+    monkeypatch.setattr(Coordinator, "stream", stream)
+    client.send(request_bytes("GET", K))
     assert client.wire.aborted
 
 
 def test_a_stream_ends_when_its_client_disconnects(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, calls: Calls
 ) -> None:
-    coordinator.file("b", "k", LARGE)
+    cluster.file("k", LARGE * 8)
     client.wire.always_full = True
     client.send(request_bytes("GET", K))
-    assert len(client.wire.value()) < 2 * 32 * 1024
+    assert len(client.wire.value()) < 2 * SEND_BYTES
     client.vanish()
-    assert coordinator.streams_closed == 1
+    assert calls.streams_closed == 1
 
 
+@three_nodes
 def test_a_read_is_cancelled_when_its_client_disconnects(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, calls: Calls
 ) -> None:
-    coordinator.hold = Deferred()
+    cluster.link("n1", "n2").hang = True
     client.send(request_bytes("GET", K))
     client.vanish()
-    assert coordinator.cancelled == 1
+    assert calls.cancelled == 1
 
 
-def test_an_incomplete_body_stores_nothing(client: Client, coordinator: FakeCoordinator) -> None:
+def test_an_incomplete_body_stores_nothing(client: Client, cluster: RestCluster) -> None:
     client.send(request_bytes("PUT", K, LARGE)[:-1])
     client.half_close()
     assert problem(client.responses()[0]) == (400, "incomplete_body")
-    assert coordinator.content("b", "k") == []
+    assert cluster.content("k") == []
 
 
 def test_an_upload_is_paused_while_the_coordinator_is_busy(
-    client: Client, coordinator: FakeCoordinator
+    client: Client, cluster: RestCluster, calls: Calls
 ) -> None:
-    hold = coordinator.hold = Deferred[None]()
     data = request_bytes("PUT", K, LARGE * 8)
-    at = client.send_until_paused(data, 30_000)
+    with calls.held():
+        at = client.send_until_paused(data, 30_000)
     assert at < 400_000
-    coordinator.hold = None
-    hold.callback(None)
     client.send_pieces(data[at:], 30_000)
     assert client.responses()[0].status == 200
-    assert coordinator.content("b", "k") == [LARGE * 8]
+    assert cluster.content("k") == [LARGE * 8]

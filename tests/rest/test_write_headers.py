@@ -11,8 +11,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.support.fake_coordinator import FakeCoordinator
 from tests.support.http import Client, Response, logged_errors, multipart
+from tests.support.rest import RestCluster
 
 __all__ = ["logged_errors"]
 
@@ -104,11 +104,11 @@ def test_the_headers_of_a_file_in_a_form_are_returned(client: Client, data: byte
     ],
 )
 def test_headers_that_are_not_supported_are_refused(
-    client: Client, coordinator: FakeCoordinator, headers: dict[str, str], expected: int
+    client: Client, cluster: RestCluster, headers: dict[str, str], expected: int
 ) -> None:
     """If they were ignored, the object would not be what the client meant to store."""
     assert client.ask("PUT", K, b"x", headers).status == expected
-    assert not coordinator.record("b", "k").has_history()
+    assert not cluster.nodes["n1"].held("k").has_history()
 
 
 @pytest.mark.parametrize(
@@ -174,20 +174,20 @@ def test_digests_must_not_contradict_each_other(client: Client) -> None:
 )
 def test_other_requests_with_unsupported_headers_are_refused_too(
     client: Client,
-    coordinator: FakeCoordinator,
+    cluster: RestCluster,
     method: str,
     path: str,
     headers: dict[str, str],
     expected: int,
 ) -> None:
-    coordinator.file("b", "k", b"kept")
+    cluster.file("k", b"kept")
     body = urlencode({"name": "b" if "bucket" in path else "k", "bucket": "b"}).encode()
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     if method == "POST":
         assert client.ask(method, path, body, {**form, **headers}).status == expected
     else:
         assert client.ask(method, path, headers=headers).status == expected
-    assert coordinator.content("b", "k") == [b"kept"]
+    assert cluster.content("k") == [b"kept"]
 
 
 @pytest.mark.parametrize("field", ["w", "quorum", "version"])

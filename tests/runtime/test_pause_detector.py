@@ -11,8 +11,8 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo.runtime.pause_detector import BEAT_S, PAUSE_S, PauseDetector
-from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client
+from tests.support.rest import RestCluster
 
 
 def test_a_new_request_is_at_most_two_beats_old_in_a_running_process() -> None:
@@ -94,9 +94,7 @@ class Ended:
 
 def connect(clock: Clock) -> Client:
     """Return a client whose socket is at its end."""
-    coordinator = FakeCoordinator()
-    coordinator.bucket("b")
-    client = Client(client_site(coordinator, clock))
+    client = RestCluster().connect(reactor=clock)
     wire: Any = client.wire
     end = Ended()
     wire.getHandle = lambda: end

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import attrs
@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.http.channel import Channel
+from dynamo.http.errors import PROBLEM_TYPE
 from dynamo.http.site import Site
 from tests.support.logs import hearing
 
@@ -79,10 +80,31 @@ class Response:
         return json.loads(self.body)
 
 
-class Client:
-    """A connection to a site."""
+def failure(response: Response) -> tuple[int, str]:
+    """Return the status and the code of an error outside `/v1`."""
+    told = response.json()
+    assert told["status"] == "Failure"
+    assert set(told) == {"status", "error", "detail"}
+    assert response.headers["content-type"] == "application/json"
+    return response.status, told["error"]
 
-    def __init__(self, site: Site, address: str = "") -> None:
+
+def problem(response: Response) -> tuple[int, str]:
+    """Return the status and the code of an error under `/v1`."""
+    told = response.json()
+    assert response.headers["content-type"] == "application/problem+json"
+    assert set(told) == {"type", "title", "status", "detail", "code"}
+    assert told["status"] == response.status
+    assert told["type"] == PROBLEM_TYPE + told["code"]
+    assert told["detail"]
+    return response.status, told["code"]
+
+
+class Client:
+    """A connection to a site. `work` lets the nodes behind the site do all that they can."""
+
+    def __init__(self, site: Site, address: str = "", work: Callable[[], object] = int) -> None:
+        self._work = work
         self.wire = Wire()
         if address:
             self.wire.peerAddr = IPv4Address("TCP", address, 50000)
@@ -94,6 +116,7 @@ class Client:
         """Send raw bytes. They are dropped if the server has closed the connection."""
         if not self.wire.disconnecting and not self.wire.aborted:
             self.channel.dataReceived(data)
+            self._work()
 
     def send_pieces(self, data: bytes, size: int) -> None:
         """Send raw bytes in pieces of `size` bytes."""
@@ -126,8 +149,10 @@ class Client:
 
     def _settle(self) -> None:
         """Let the channel handle all pipelined requests that are due."""
+        self._work()
         while self.channel._is_next_request_due:
             self.channel._next_request_now()
+            self._work()
 
     def expects(self, data: bytes) -> None:
         """Remember the methods of the requests in `data`, because answers to HEAD have no body."""
@@ -141,6 +166,7 @@ class Client:
 
     def vanish(self) -> None:
         self.channel.connectionLost(Failure(ConnectionLost()))
+        self._work()
 
     def close(self) -> None:
         self.channel.connectionLost(Failure(ConnectionDone()))
@@ -253,8 +279,10 @@ __all__ = [
     "Response",
     "Wire",
     "chunked",
+    "failure",
     "logged_errors",
     "multipart",
+    "problem",
     "read_responses",
     "request_bytes",
 ]

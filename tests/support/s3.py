@@ -20,6 +20,7 @@ import attrs
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.reactor import Reactor
 from tests.support.cluster import API_PORT, S3_PORT, GossipCluster
+from tests.support.http import Client
 
 BUCKET = "box"
 """The bucket that most tests use."""
@@ -117,6 +118,13 @@ class S3Cluster:
         place = (self.cluster.nodes[at].machine.ip, S3_PORT)
         self._http.ask(place, request, seconds=PATIENCE_S).addCallback(got.append)
         return got
+
+    def connect(self) -> Client:
+        """Return a connection to the S3 port of n1, for tests that send single bytes or leave."""
+        sites = {
+            address.port: site for address, site in self.cluster.nodes["n1"].client_ports.sites
+        }
+        return Client(sites[S3_PORT], LOOPBACK, partial(self.cluster.pass_time, 0.2))
 
     def put(self, key: str, body: bytes = b"x", bucket: str = BUCKET, **headers: str) -> Answer:
         """Store an object. `key` is not encoded. An underscore in a header stands for a hyphen."""

@@ -11,14 +11,9 @@ from typing import Any
 import pytest
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.s3.s3_api import S3Api
-from dynamo.features.s3.store import S3Store
-from dynamo.http.site import site
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import WriteResult
 from tests.support.cluster import API_PORT, S3_PORT
-from tests.support.fake_coordinator import FakeCoordinator
-from tests.support.http import Client, Clock
 from tests.support.s3 import BUCKET, MIB, WITH_KEYS, Answer, S3Cluster, request_of
 from tests.support.signing import Signer
 
@@ -125,14 +120,13 @@ def test_a_body_that_looks_like_a_form_is_stored(s3: S3Cluster) -> None:
 
 
 def test_a_refusal_comes_instead_of_the_invitation_to_send_the_body() -> None:
-    fake = FakeCoordinator()
-    fake.bucket(BUCKET)
-    api = S3Api(S3Store(fake, str, {}, float), None, frozenset(), str)
+    s3 = S3Cluster(1)
+    assert s3.ask("PUT", f"/v1/buckets/{BUCKET}", port=API_PORT).status == 201  # No conditions.
     head = (
-        f"PUT /{BUCKET}/k HTTP/1.1\r\nHost: node\r\nContent-Length: 3\r\nExpect: 100-continue\r\n"
+        f"PUT /{BUCKET}/k HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 3\r\nExpect: 100-continue\r\n"
     )
     for more, begins in (("", b"HTTP/1.1 100 "), ("If-None-Match: *\r\n", b"HTTP/1.1 501 ")):
-        client = Client(site(api.app, reactor=Clock(), wall_clock=float, body_limit=1 << 24))
+        client = s3.connect()
         client.send((head + more + "\r\n").encode())
         assert client.wire.value().startswith(begins)
         if more:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 from xml.etree import ElementTree
 
@@ -10,22 +11,20 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.s3.s3_api import S3Api
 from dynamo.features.s3.slow_answers import BEAT_S, answer_in_time
-from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import answer_error, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
-from tests.support.fake_coordinator import FakeCoordinator
+from tests.support.cluster import Body
 from tests.support.http import Client, logged_errors, request_bytes
-from tests.support.s3 import BUCKET
+from tests.support.rest import Calls
+from tests.support.s3 import BUCKET, S3Cluster
 
 __all__ = ["logged_errors"]
-
-ID = "0123456789abcdef"
-PART = f"{parts_prefix('k', ID)}00001"
 
 
 class Slow:
@@ -75,83 +74,86 @@ def unchunked(data: bytes) -> bytes:
         whole, data = whole + data[: int(size, 16)], data[int(size, 16) + 2 :]
 
 
-def test_a_client_that_leaves_is_no_error() -> None:
+@pytest.fixture
+def s3() -> S3Cluster:
+    s3 = S3Cluster(1, advertise={"names": ["node"]})
+    s3.make_bucket()
+    return s3
+
+
+def test_a_client_that_leaves_is_no_error(s3: S3Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The fixture `logged_errors` would find one in the log."""
-    fake = FakeCoordinator()
-    fake.file(fake.bucket(BUCKET).name, "k", b"x")
-    api, clock = S3Api(S3Store(fake, str, {}, float), None, frozenset(), str), Clock()
-    whole = site(api.app, reactor=clock, wall_clock=float, body_limit=1 << 24)
-    copy = {"x-amz-copy-source": f"{BUCKET}/k"}
+    s3.put("k")
+    calls, copy = Calls(monkeypatch), {"x-amz-copy-source": f"{BUCKET}/k"}
     for cancelled, (method, headers) in enumerate((("GET", {}), ("PUT", copy)), 1):
-        client, fake.hold = Client(whole), Deferred()
-        client.send(request_bytes(method, f"/{BUCKET}/k", b"", headers))
-        clock.advance(BEAT_S)
-        client.vanish()
-        assert fake.cancelled == cancelled
+        with calls.held():
+            client = s3.connect()
+            client.send(request_bytes(method, f"/{BUCKET}/k", b"", headers))
+            s3.cluster.pass_time(BEAT_S)
+            client.vanish()
+        assert calls.cancelled == cancelled
 
 
-class SlowCoordinator(FakeCoordinator):
-    """A coordinator that answers some requests late, when `answer` fires."""
+class Race:
+    """An upload that ends just while a part of it arrives. The node goes on when `answer` fires."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.answer: Deferred[None] = succeed(None)
+    def __init__(self, s3: S3Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.id, self.answer = s3.begin("k").id, succeed(None)
+        self.part, self.list = f"{parts_prefix('k', self.id)}00001", list_key("k", self.id)
+        self._node, self._monkeypatch = s3.cluster.nodes["n1"], monkeypatch
 
+    def while_storing(self) -> bytes:
+        """Return a request for a part, behind whose write the upload ends."""
+        put = Coordinator.put
 
-class EndingUpload(SlowCoordinator):
-    """A coordinator where an upload ends while a client stores a part of it."""
-
-    async def put(self, bucket: str, key: str, *args: Any, **options: Any) -> Any:
-        written = await super().put(bucket, key, *args, **options)
-        if key == PART:
-            await self.delete(bucket, marker("k", ID), options=options["options"])
-        await self.answer
-        return written
-
-
-class LatePart(SlowCoordinator):
-    """A coordinator where a part and the list of parts arrive right before their upload is
-    deleted."""
-
-    async def delete(self, bucket: str, key: str, **options: Any) -> Any:
-        if key == marker("k", ID):
-            self.file(bucket, PART, b"late")
-            self.file(bucket, list_key("k", ID), b"late")
+        async def put_and_end(node: Coordinator, bucket: str, key: str, *args: Any, **more: Any):
+            written = await put(node, bucket, key, *args, **more)
+            if key == self.part:
+                await node.delete(bucket, marker("k", self.id), options=more["options"])
             await self.answer
-        return await super().delete(bucket, key, **options)
+            return written
+
+        self._monkeypatch.setattr(Coordinator, "put", put_and_end)
+        return request_bytes("PUT", f"/{BUCKET}/k?partNumber=1&uploadId={self.id}", b"part")
+
+    def while_aborting(self) -> bytes:
+        """Return a request to abort, right before which a part and the list of parts arrive."""
+        delete = Coordinator.delete
+
+        async def store_and_delete(node: Coordinator, bucket: str, key: str, **more: Any):
+            if key == marker("k", self.id):
+                for late in (self.part, self.list):
+                    await node.put(bucket, late, Upload(body=Body(b"x")), options=more["options"])
+                await self.answer
+            return await delete(node, bucket, key, **more)
+
+        self._monkeypatch.setattr(Coordinator, "delete", store_and_delete)
+        return request_bytes("DELETE", f"/{BUCKET}/k?uploadId={self.id}", b"")
+
+    def is_stored(self, key: str) -> bool:
+        return bool(self._node.held(key, BUCKET).siblings())
 
 
-def client_of_upload(fake: FakeCoordinator) -> Client:
-    """Return a client of a node that has begun an upload."""
-    fake.bucket(BUCKET)
-    fake.file(BUCKET, marker("k", ID), b"")
-    api = S3Api(S3Store(fake, str, {}, float), None, frozenset(), str)
-    return Client(site(api.app, reactor=Clock(), wall_clock=float, body_limit=1 << 24))
+@pytest.mark.parametrize(("how", "status"), [(Race.while_storing, 404), (Race.while_aborting, 204)])
+def test_no_part_stays_behind_an_upload_that_ends(
+    s3: S3Cluster, monkeypatch: pytest.MonkeyPatch, how: Callable[[Race], bytes], status: int
+) -> None:
+    race = Race(s3, monkeypatch)
+    assert s3.send(how(race)).status == status
+    assert not race.is_stored(race.part)
+    assert not race.is_stored(race.list)
 
 
-def test_no_part_stays_behind_an_upload_that_ends() -> None:
-    for fake, method, query, status in (
-        (EndingUpload(), "PUT", "partNumber=1&", 404),
-        (LatePart(), "DELETE", "", 204),
-    ):
-        client = client_of_upload(fake)
-        assert client.ask(method, f"/{BUCKET}/k?{query}uploadId={ID}", b"part").status == status
-        assert fake.content(BUCKET, PART) == []
-        assert fake.content(BUCKET, list_key("k", ID)) == []
-
-
-@pytest.mark.parametrize(
-    ("fake", "method", "query"),
-    [(EndingUpload(), "PUT", "partNumber=1&"), (LatePart(), "DELETE", "")],
-    ids=["storing", "aborting"],
-)
+@pytest.mark.parametrize("how", [Race.while_storing, Race.while_aborting])
 def test_no_part_stays_behind_a_client_that_leaves(
-    fake: SlowCoordinator, method: str, query: str
+    s3: S3Cluster, monkeypatch: pytest.MonkeyPatch, how: Callable[[Race], bytes]
 ) -> None:
     """Nobody else would find the part of an upload that was aborted meanwhile."""
-    client, fake.answer = client_of_upload(fake), Deferred()
-    client.send(request_bytes(method, f"/{BUCKET}/k?{query}uploadId={ID}", b"part"))
+    race, client = Race(s3, monkeypatch), s3.connect()
+    race.answer = Deferred()
+    client.send(how(race))
     client.vanish()
-    assert fake.content(BUCKET, PART) != []
-    fake.answer.callback(None)
-    assert fake.content(BUCKET, PART) == []
+    assert race.is_stored(race.part)
+    race.answer.callback(None)
+    s3.cluster.pass_time(0.2)
+    assert not race.is_stored(race.part)

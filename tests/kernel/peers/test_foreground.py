@@ -13,9 +13,9 @@ from dynamo.http.channel import COLLECT_MAX
 from dynamo.http.site import site
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
-from tests.support.fake_coordinator import FakeCoordinator, client_site
 from tests.support.http import Client, multipart, request_bytes
 from tests.support.messages import peer_api
+from tests.support.rest import Calls, RestCluster
 
 K = "/v1/buckets/b/objects/k"
 LARGE = b"x" * (COLLECT_MAX + 1)
@@ -25,23 +25,24 @@ BUCKET, NAME = ("bucket", b"b", None), ("name", b"k", None)
 class Watch:
     """A client of the public APIs, and the waits that were reported, as (now, seconds)."""
 
-    def __init__(self) -> None:
-        self.clock = Clock()
-        self.coordinator = FakeCoordinator()
-        self.coordinator.bucket("b")
-        self.coordinator.file("b", "k", b"small")
+    def __init__(self, calls: Calls) -> None:
+        self.clock, self.cluster, self._calls = Clock(), RestCluster(), calls
+        self.cluster.file("k", b"small")
         self.told: list[tuple[float, float]] = []
         told = lambda *wait: self.told.append(wait)  # noqa: E731
-        self.client = Client(client_site(self.coordinator, self.clock, foreground=told))
+        self.client = self.cluster.connect(reactor=self.clock, foreground=told)
 
     def held(self, request: bytes, seconds: float) -> None:
         """Send a request for which the coordinator takes this many seconds."""
-        hold: Deferred[Any] = Deferred()
-        self.coordinator.hold = hold
-        self.client.send(request)
-        self.clock.advance(seconds)
-        self.coordinator.hold = None
-        hold.callback(None)
+        with self._calls.held():
+            self.client.send(request)
+            self.clock.advance(seconds)
+        self.cluster.work()
+
+
+@pytest.fixture
+def watch(monkeypatch: pytest.MonkeyPatch) -> Watch:
+    return Watch(Calls(monkeypatch))
 
 
 def posted(path: str, *fields: tuple[str, bytes, str | None]) -> bytes:
@@ -65,9 +66,8 @@ def posted(path: str, *fields: tuple[str, bytes, str | None]) -> bytes:
         posted("/delete/file/", BUCKET, NAME),
     ],
 )
-def test_requests_for_objects_are_measured(request_: bytes) -> None:
+def test_requests_for_objects_are_measured(watch: Watch, request_: bytes) -> None:
     """Each is reported once, with the time that the coordinator took."""
-    watch = Watch()
     watch.clock.advance(50)
     watch.held(request_, 0.25)
     assert watch.told == [(50.25, 0.25)]
@@ -89,25 +89,23 @@ def test_requests_for_objects_are_measured(request_: bytes) -> None:
         request_bytes("GET", "/nowhere"),
     ],
 )
-def test_other_requests_are_not_measured(request_: bytes) -> None:
+def test_other_requests_are_not_measured(watch: Watch, request_: bytes) -> None:
     """Listings, large bodies and requests that never reach the replicas say nothing about
     their load."""
-    watch = Watch()
     watch.held(request_, 0.25)
     assert len(watch.client.responses()) == 1
     assert watch.told == []
 
 
-def test_the_speed_of_the_client_does_not_count() -> None:
+def test_the_speed_of_the_client_does_not_count(watch: Watch) -> None:
     """One client sends a small body slowly, and one hardly reads a large file."""
-    watch = Watch()
     data = request_bytes("PUT", K, b"0123456789")
     watch.client.send(data[:-5])
     watch.clock.advance(3)
     watch.client.send(data[-5:])
     assert watch.told == [(3.0, 0.0)]
 
-    watch.coordinator.file("b", "large", LARGE * 10)
+    watch.cluster.file("large", LARGE * 10)
     watch.client.wire.always_full = True
     watch.client.send(request_bytes("GET", "/v1/buckets/b/objects/large"))
     assert watch.told == [(3.0, 0.0), (3.0, 0.0)], "the wait is reported at the first byte"
