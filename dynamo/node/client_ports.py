@@ -14,6 +14,7 @@ from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue
 from dynamo.config.first_start import Preparation
 from dynamo.features.access.gate import WithoutOperators
+from dynamo.features.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
 from dynamo.http.gate import Gate
@@ -77,15 +78,17 @@ def client_sites(
     `observers` are the callbacks for response times. `gate` is None if everybody may do everything,
     and `s3` is None if the node does not serve S3.
     """
-    sites, guard = [], guard_api(config)
-    check: Gate | None = gate
+    sites, guard, errors = [], guard_api(config), describe_error_elsewhere
     if config.listen.admin is not None:
-        admin = sharing.serve_clients(apis, *observers, guard, check)
+        admin = sharing.serve_clients(apis, *observers, guard, gate, errors)
         sites.append((config.listen.admin, admin))
-        check = WithoutOperators(check)
-    sites.append((config.listen.api, sharing.serve_clients(apis, *observers, guard, check)))
+        gate = WithoutOperators(gate)
+    sites.append((config.listen.api, sharing.serve_clients(apis, *observers, guard, gate, errors)))
     if config.listen.s3 is not None and s3 is not None:
-        sites.append((config.listen.s3, sharing.serve_s3(s3, *observers, guard_buckets(config))))
+        served = sharing.serve_clients(
+            [s3], *observers, guard_buckets(config), None, describe_error
+        )
+        sites.append((config.listen.s3, served))
     return sites
 
 

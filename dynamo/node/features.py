@@ -6,19 +6,14 @@ the finished kernel: services, handlers of peer messages, background tasks and r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
-from dynamo.config import Address, Config, ConfigError
+from dynamo.config import Address, Config
 from dynamo.config.first_start import Preparation
-from dynamo.features.access.access_api import AccessApi
-from dynamo.features.access.audit_log import AuditLog
-from dynamo.features.access.credentials import Credentials
-from dynamo.features.access.gate import Gate
-from dynamo.features.access.keys import AccessKeys
-from dynamo.features.access.keys_api import KeysApi
-from dynamo.features.access.setup import AccessSetup, tell_cluster
+from dynamo.features.access.service import AccessControl, build_audit
+from dynamo.features.access.setup import tell_cluster
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.conditions.acceptor import Acceptor
 from dynamo.features.conditions.old_proposals import OldProposals
@@ -52,7 +47,6 @@ from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
 from dynamo.features.webhooks.sending import Webhooks
 from dynamo.http.routes import ApiRoutes
-from dynamo.http.site import Audit
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.assembly.seams import Seams
@@ -60,9 +54,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.log import LogFile
 from dynamo.node.messages import PEER_MESSAGES
-from dynamo.ops.cluster.host_status import host_statuses
 
 
 def build_seams(config: Config, env: Environment) -> Seams:
@@ -114,16 +106,8 @@ class Features:
         self.problem_sources = (self.deliveries,)
         self.processes = OwnProcesses(kernel.cluster.view, kernel.cluster.identity, env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
-        self.asks_for_keys = config.access == "keys" or (
-            # Clients of an older cluster have no keys, and an upgrade must not lock them out.
-            config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
-        )
-        """True if clients of this node need an access key."""
-        self.keys = AccessKeys(coordinator.buckets, config.cluster.listed_secrets, env.random_bytes)
-        self.access_setup = AccessSetup(
-            preparation, self.keys, kernel.cluster.view, env.reactor, self.asks_for_keys
-        )
-        self.gate = _build_gate(kernel, preparation, self.keys) if self.asks_for_keys else None
+        self.access = AccessControl(kernel, preparation)
+        self.asks_for_keys = self.access.asks_for_keys
 
     def start(self) -> None:
         """Begin the work that no request asks for."""
@@ -131,11 +115,11 @@ class Features:
         if self._preparation.config.node.process == 0:  # It has the secrets of the host.
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
                 tell_cluster(self._preparation)
-            self.access_setup.start()
+            self.access.setup.start()
 
     async def stop(self) -> None:
         """End that work, and answer the clients that wait for changes."""
-        self.access_setup.stop()
+        self.access.setup.stop()
         await self.deliveries.stop()
         self.changes.waiters.stop()
 
@@ -145,8 +129,6 @@ class Features:
         view, agreed_clock = self._kernel.cluster.view, self._kernel.cluster.agreed_clock
         mirrors = self.deliveries.kinds["copy"]
         assert isinstance(mirrors, Mirrors)
-        keys_api = KeysApi(self.keys, coordinator, agreed_clock)
-        s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
         yield VersionsApi(coordinator).app
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app
@@ -154,8 +136,7 @@ class Features:
         yield RemotesApi(mirrors).app
         yield RestoreApi(coordinator, agreed_clock, config.lifecycle.day_seconds).app
         yield SettingsApi(coordinator).app
-        yield keys_api.app
-        yield AccessApi(keys_api.describe, s3, config.cluster.name, partial(_addresses, view)).app
+        yield from self.access.routes()
         yield ConsoleApi(host_of(view.name), config.cluster.name).app
 
     def s3(self) -> ApiRoutes:
@@ -173,12 +154,12 @@ class Features:
         store = S3Store(
             kernel.coordinator,
             new_id,
-            kernel.storage.buckets.access.keys,
+            self.access.keys.table.keys,
             kernel.cluster.agreed_clock,
             in_thread=kernel.env.in_thread,
             deliveries=self.deliveries,
         )
-        return S3Api(store, self.gate, names, new_id).app
+        return S3Api(store, self.access.gate, names, new_id).app
 
 
 def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Acceptor) -> None:
@@ -228,41 +209,3 @@ def list_own_ports(config: Config, view: Membership) -> Iterator[Address]:
                 if address.host == advertise.cluster.host and listen.cluster.is_wildcard:
                     # The member runs on this machine, and may listen on all interfaces too.
                     yield address._replace(host=listen.cluster.host)
-
-
-def _build_gate(kernel: Kernel, preparation: Preparation, keys: AccessKeys) -> Gate:
-    """Return the access control of the clients' ports."""
-    config = preparation.config
-    credentials = Credentials(
-        keys,
-        kernel.cluster.agreed_clock,
-        config.cluster.admin_token,
-        config.cluster.metrics_token,
-        requires_tls=bool(preparation.certificate_secrets),
-    )
-    find, share = kernel.coordinator, config.limits.key_share
-    return Gate(credentials, kernel.storage.buckets, kernel.cluster.view, share, find)
-
-
-def build_audit(config: Config, wall_clock: Callable[[], float]) -> Audit | None:
-    """Return what records requests in the audit log, or None if the node has none.
-
-    Raise `ConfigError` if the file cannot be written.
-    """
-    path = config.log.audit
-    if path is None:
-        return None
-    try:
-        file = LogFile(str(path))
-    except OSError as error:
-        problem = (
-            f"{path} cannot be written ({error.strerror}); give a file in a folder that exists"
-        )
-        raise ConfigError("log.audit", f"{problem} and that this user can write to") from None
-    return AuditLog(file.write, config.log.audit_scope, wall_clock).record
-
-
-def _addresses(view: Membership) -> Iterator[str]:
-    """Yield the addresses for clients of the nodes that are up, this node first."""
-    nodes = sorted(host_statuses(view.members()), key=lambda node: node.name != host_of(view.name))
-    return (node.api for node in nodes if node.liveness == "alive")

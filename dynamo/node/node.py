@@ -16,7 +16,6 @@ from twisted.internet.error import CannotListenError
 
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
-from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.multicore.other_parts import keep_note
 from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.optional_tls import OptionalTls
@@ -100,7 +99,7 @@ class Node(Service):
         self.tombstone_responder, self.metrics = replica.tombstone_responder, kernel.env.metrics
         self.changes, self.deliveries = self.features.changes, self.features.deliveries
         self.access_setup, self.defaults = (
-            self.features.access_setup,
+            self.features.access.setup,
             kernel.coordinator.buckets.defaults,
         )
 
@@ -117,13 +116,10 @@ class Node(Service):
             *features.routes(),
             *self._ops.routes(),
         )
-        apis = (
-            *apps,
-            OpenApi(apps, env.in_thread, CredentialSchemes(is_open=not features.asks_for_keys)).app,
-        )
+        apis = (*apps, OpenApi(apps, env.in_thread, features.access.security).app)
         s3 = None if self.config.listen.s3 is None else features.s3()
         observers = env.metrics.request_answered, kernel.replica.admission.request_waited
-        sites = client_sites(self.config, kernel.limits, observers, features.gate, apis, s3)
+        sites = client_sites(self.config, kernel.limits, observers, features.access.gate, apis, s3)
         self.client_ports = ClientPorts(env.reactor, sites, self._client_factory)
 
     def stopService(self) -> Deferred[None]:

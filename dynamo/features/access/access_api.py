@@ -9,7 +9,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.features.access.keys_api import KeyJson
+from dynamo.features.access.keys_api import KeyJson, KeysApi
 from dynamo.features.access.rights import access_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
@@ -43,9 +43,7 @@ class _Access(msgspec.Struct):
 class AccessApi:
     """The route `/v1/access`."""
 
-    describe_key: Callable[[str], KeyJson]
-    """Returns a key and its rights, as in `GET /v1/keys`."""
-
+    keys: KeysApi
     s3: str | None
     """The address for clients that speak S3, None if this node does not serve them."""
 
@@ -68,7 +66,7 @@ class AccessApi:
         content = _Access(
             access="keys" if client.is_limited else "open",
             client=client.kind,
-            key=self.describe_key(client.key_id) if client.kind == "key" else None,
+            key=self.keys.describe(client.key_id) if client.kind == "key" else None,
             s3=self.s3 if is_known else None,
             cluster=self.cluster if is_known else None,
             nodes=list(islice(self.nodes(), NODES_MAX)) if is_known else [],

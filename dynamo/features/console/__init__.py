@@ -1,1 +1,4 @@
-"""The console: the web pages for people, which every node serves."""
+"""The console: web pages for people, which use `/v1` like any client. It only adds routes.
+
+`api` serves the files of `static/`, and `scripts` joins their scripts.
+"""

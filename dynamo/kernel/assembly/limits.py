@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from dynamo.features.s3.xml import describe_error, describe_error_elsewhere
 from dynamo.http.browser_guard import Guard
 from dynamo.http.connections import Connections
 from dynamo.http.errors import answer_error
@@ -79,17 +78,12 @@ class SharedLimits:
         foreground: Waited,
         guard: Guard,
         gate: Gate | None = None,
+        describe_error: ErrorFormat = answer_error,
     ) -> Site:
-        """Return the server of the API port."""
+        """Return the server of a port for clients. All of them share memory and connections."""
         body_max = self._limits.max_object_bytes + BODY_SLACK
-        told = observe, foreground, guard, gate, describe_error_elsewhere
+        told = observe, foreground, guard, gate, describe_error
         return self._serve("api", self.clients, apis, body_max, *told)
-
-    def serve_s3(self, api: ApiRoutes, observe: Observer, foreground: Waited, guard: Guard) -> Site:
-        """Return the server of the S3 port. It shares memory and connections with the API port."""
-        body_max = self._limits.max_object_bytes + BODY_SLACK
-        told = observe, foreground, guard, None, describe_error
-        return self._serve("api", self.clients, [api], body_max, *told)
 
     def serve_peers(
         self, api: ApiRoutes, observe: Observer, foreground: Waited, guard: Guard

@@ -436,8 +436,8 @@ def test_a_secret_is_refused_if_others_could_have_read_it() -> None:
 
 def test_a_client_learns_who_it_is_and_what_it_may_do() -> None:
     node, nothing = Node(), Any
-    describe = KeysApi(node.keys, nothing, node.clock.seconds).describe  # type: ignore[arg-type]
-    app = AccessApi(describe, "n1:9001", "demo", lambda: ["n1:8001", "n2:8001"]).app
+    keys = KeysApi(node.keys, nothing, node.clock.seconds)  # type: ignore[arg-type]
+    app = AccessApi(keys, "n1:9001", "demo", lambda: ["n1:8001", "n2:8001"]).app
 
     def ask(**headers: str) -> Any:
         return client.ask("GET", "/v1/access", headers=headers).json()

@@ -7,5 +7,4 @@
   `acl` (access control lists) and `bucket_policy`
 - `s3_actions`, `policy_conditions`, `patterns`: the parts of a bucket policy
 - `cors`, `post_policy`: what web pages and upload forms may do
-- `secret_strength`: whether a stranger could guess a secret
 """

@@ -1,0 +1,84 @@
+"""Builds the access control of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from dynamo.config import Config, ConfigError
+from dynamo.config.first_start import Preparation
+from dynamo.features.access.access_api import AccessApi
+from dynamo.features.access.audit_log import AuditLog
+from dynamo.features.access.credentials import Credentials
+from dynamo.features.access.gate import Gate
+from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.keys_api import KeysApi
+from dynamo.features.access.openapi import CredentialSchemes
+from dynamo.features.access.setup import AccessSetup
+from dynamo.http.routes import ApiRoutes
+from dynamo.http.site import Audit
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.log import LogFile
+from dynamo.ops.cluster.host_status import host_statuses
+
+
+class AccessControl:
+    """The keys of a node, and the gate in front of its routes."""
+
+    def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
+        self._kernel, self._config = kernel, preparation.config
+        config, coordinator, view = preparation.config, kernel.coordinator, kernel.cluster.view
+        self.asks_for_keys = config.access == "keys" or (
+            # Clients of an older cluster have no keys, and an upgrade must not lock them out.
+            config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
+        )
+        """True if clients of this node need an access key."""
+        secrets = config.cluster.listed_secrets
+        self.keys = AccessKeys(coordinator.buckets, secrets, kernel.env.random_bytes)
+        self.setup = AccessSetup(
+            preparation, self.keys, view, kernel.env.reactor, self.asks_for_keys
+        )
+        self.security = CredentialSchemes(is_open=not self.asks_for_keys)
+        credentials = Credentials(
+            self.keys,
+            kernel.cluster.agreed_clock,
+            config.cluster.admin_token,
+            config.cluster.metrics_token,
+            requires_tls=bool(preparation.certificate_secrets),
+        )
+        gate = Gate(credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator)
+        self.gate = gate if self.asks_for_keys else None
+
+    def routes(self) -> tuple[ApiRoutes, ...]:
+        """Return the routes for keys, rights and links, and `/v1/access`."""
+        config, cluster = self._config, self._kernel.cluster
+        keys_api = KeysApi(self.keys, self._kernel.coordinator, cluster.agreed_clock)
+        s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
+        nodes = partial(_addresses, cluster.view)
+        return keys_api.app, AccessApi(keys_api, s3, config.cluster.name, nodes).app
+
+
+def build_audit(config: Config, wall_clock: Callable[[], float]) -> Audit | None:
+    """Return what records requests in the audit log, or None if the node has none.
+
+    Raise `ConfigError` if the file cannot be written.
+    """
+    path = config.log.audit
+    if path is None:
+        return None
+    try:
+        file = LogFile(str(path))
+    except OSError as error:
+        problem = (
+            f"{path} cannot be written ({error.strerror}); give a file in a folder that exists"
+        )
+        raise ConfigError("log.audit", f"{problem} and that this user can write to") from None
+    return AuditLog(file.write, config.log.audit_scope, wall_clock).record
+
+
+def _addresses(view: Membership) -> Iterator[str]:
+    """Yield the addresses for clients of the nodes that are up, this node first."""
+    nodes = sorted(host_statuses(view.members()), key=lambda node: node.name != host_of(view.name))
+    return (node.api for node in nodes if node.liveness == "alive")
