@@ -1,7 +1,6 @@
 """An HTTP server that offers several APIs on one port.
 
-    site(FormsApi(coordinator, status).app, ObjectsApi(coordinator).app,
-         reactor=reactor, wall_clock=time.time, body_limit=limit)
+    site(*apps, reactor=reactor, wall_clock=time.time, body_limit=limit)
 
 Each API is a Klein app, made with `ApiRoutes`. Their routes are joined into one map.
 """

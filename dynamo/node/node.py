@@ -7,7 +7,6 @@ the kernel.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from twisted.application.service import Service
@@ -29,10 +28,8 @@ from dynamo.node.client_ports import ClientPorts, client_certificate, client_sit
 from dynamo.node.features import Features, build_seams
 from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.ops import Ops
-from dynamo.ops.metrics.gauges import status
 from dynamo.ops.problems.rules.snapshot import CertificateUse
-from dynamo.rest.forms_api import FormsApi
-from dynamo.rest.objects_api import ObjectsApi
+from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi_api import OpenApi
 
 log = make_logger()
@@ -111,8 +108,7 @@ class Node(Service):
         self._ops = Ops(kernel, self.config, features, self._ending_certificates())
         self.self_check, self.room_store = self._ops.self_check, self._ops.room_store
         apps = (
-            FormsApi(kernel.coordinator, partial(status, self.view)).app,
-            ObjectsApi(kernel.coordinator).app,
+            *rest_apps(kernel.coordinator),
             *features.routes(),
             *self._ops.routes(),
         )

@@ -27,6 +27,7 @@ from dynamo.kernel.model.formats.metadata import HIDDEN_MARK, HTTP_MARK, KEY_MET
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import RangeNotSatisfiable, applies, evaluate, parse_range
+from dynamo.rest.contexts import context_token
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.rest.reading.conditions import OF_READS, unquote_star
 from dynamo.rest.reading.metadata import STORED
@@ -267,15 +268,6 @@ def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[byt
         (b"X-Dynamo-Coordinator", header_value(host_of(coordinator))),
         (b"X-Dynamo-Replicas", header_value(", ".join(hosts_of(replicas)))),
     )
-
-
-def context_token(coordinator: Coordinator, found: ReadResult) -> str:
-    """Return the file's causal context as a token.
-
-    A client sends it back with its next write, which then replaces exactly the versions that the
-    client has seen (Dynamo paper, §4.4).
-    """
-    return coordinator.tokens.encode(found.record.context, found.bucket.bucket_id, found.key)
 
 
 def timestamp(wall_ms: int) -> str:

@@ -15,14 +15,7 @@ from dynamo.errors import NoSuchBucket, Overloaded
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site
-from tests.support.http import (
-    Client,
-    Clock,
-    Errors,
-    chunked,
-    logged_errors,
-    request_bytes,
-)
+from tests.support.http import Client, Clock, Errors, chunked, logged_errors, request_bytes
 
 __all__ = ["logged_errors"]
 

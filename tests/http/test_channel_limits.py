@@ -10,13 +10,7 @@ from dynamo.http.request_body import UNREAD_MAX
 from dynamo.http.site import Site
 from tests.http import test_channel
 from tests.http.test_channel import LARGE, Echo, make_site
-from tests.support.http import (
-    Client,
-    Clock,
-    chunked,
-    read_responses,
-    request_bytes,
-)
+from tests.support.http import Client, Clock, chunked, read_responses, request_bytes
 
 clock, echo = test_channel.clock, test_channel.echo
 faces, client = test_channel.faces, test_channel.client

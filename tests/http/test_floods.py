@@ -17,14 +17,7 @@ from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site
 from dynamo.rest.multipart_form import Form
 from dynamo.runtime.memory_budget import MemoryBudget
-from tests.support.http import (
-    Client,
-    Clock,
-    Wire,
-    logged_errors,
-    read_responses,
-    request_bytes,
-)
+from tests.support.http import Client, Clock, Wire, logged_errors, read_responses, request_bytes
 
 __all__ = ["logged_errors"]
 

@@ -12,14 +12,7 @@ from hypothesis import strategies as st
 from dynamo.errors import StorageFull
 from tests.rest.conftest import three_nodes
 from tests.support.examples import examples
-from tests.support.http import (
-    Client,
-    Response,
-    failure,
-    logged_errors,
-    multipart,
-    request_bytes,
-)
+from tests.support.http import Client, Response, failure, logged_errors, multipart, request_bytes
 from tests.support.rest import Calls, RestCluster
 
 __all__ = ["logged_errors"]
@@ -75,7 +68,10 @@ def test_a_file_can_be_created_read_updated_and_deleted(client: Client, slash: s
 
 @pytest.mark.parametrize("path", ["/status", "/status/"])
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_status_lists_every_member(client: Client, method: str, path: str) -> None:
+def test_status_lists_every_member(method: str, path: str) -> None:
+    cluster = RestCluster(2)
+    cluster.cut("n2")
+    client = cluster.connect()
     assert client.ask(method, path).json() == {"n1": "Live", "n2": "Down"}
 
 

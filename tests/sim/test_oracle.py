@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.replication import ReplicaFanOut, RingWrite
 from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.storage.records.record_rows import RECORDS, load_owned, put_record
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.rest.forms_api import FormsApi
+from dynamo.rest.forms.files import FileForms
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.workload import draw
 from dynamo.sim.oracle import INVARIANTS, Oracle
@@ -157,7 +157,7 @@ def test_a_write_that_ignores_its_context_is_found(monkeypatch: pytest.MonkeyPat
     async def context(self: Any, fields: Any, bucket: str, key: str) -> Any:
         return {}
 
-    monkeypatch.setattr(FormsApi, "_context", context)
+    monkeypatch.setattr(FileForms, "_context", context)
     assert run_is_broken() >= {"I8", "I3"}
 
 

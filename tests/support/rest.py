@@ -23,8 +23,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Version
-from dynamo.rest.forms_api import FormsApi
-from dynamo.rest.objects_api import ObjectsApi
+from dynamo.rest.apps import rest_apps
 from tests.support.cluster import TestCluster
 from tests.support.http import Client
 
@@ -51,10 +50,9 @@ class RestCluster(TestCluster):
 
     def site(self, **options: Any) -> Site:
         """Return a server with the forms and `/v1`. `options` are those of `site`."""
-        coordinator = self.nodes["n1"].coordinator
-        forms = FormsApi(coordinator, lambda: {"n1": "Live", "n2": "Down"})
+        apps = rest_apps(self.nodes["n1"].coordinator)
         options = {"reactor": Clock(), "body_limit": 1 << 24, **options}
-        return site(forms.app, ObjectsApi(coordinator).app, wall_clock=lambda: 0.0, **options)
+        return site(*apps, wall_clock=lambda: 0.0, **options)
 
     def connect(self, server: Site | None = None, **options: Any) -> Client:
         """Return a connection to a server, or to a new one with these options."""

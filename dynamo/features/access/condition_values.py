@@ -17,9 +17,7 @@ from dynamo.features.access.rules.policy_conditions import (
     read_seconds,
 )
 from dynamo.features.s3.tag_rules import OBJECT_TAGS_MAX
-from dynamo.http.query import (
-    find_values,
-)
+from dynamo.http.query import find_values
 from dynamo.http.request import Request
 
 _HEADERS = {

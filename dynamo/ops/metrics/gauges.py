@@ -23,7 +23,6 @@ from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import Partitions, Snapshot
 
@@ -80,12 +79,6 @@ def why_not_ready(view: Membership, defaults: Defaults) -> str:
     """Return a sentence that says why this node cannot reach its default quorum, or ""."""
     found = serving_problems(look_at_members(view, defaults))
     return next((problem.says for problem in found if problem.stops), "")
-
-
-def status(view: Membership) -> dict[str, str]:
-    """Return "Live" or "Down" for each known node, for `/status/`."""
-    nodes = host_statuses(view.members())
-    return {m.name: "Live" if m.liveness in ("alive", "suspect") else "Down" for m in nodes}
 
 
 def readings(

@@ -21,10 +21,7 @@ from dynamo.features.access.rules.signature_v4 import (
     require_recent,
     signed_in_query,
 )
-from dynamo.http.query import (
-    decode_value,
-    split_query,
-)
+from dynamo.http.query import decode_value, split_query
 
 _SIGNED = frozenset(
     (

@@ -1,0 +1,26 @@
+"""All routes for buckets and files. With a kernel they are a complete store."""
+
+from __future__ import annotations
+
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.rest.forms.buckets import BucketForms
+from dynamo.rest.forms.download import FileDownload
+from dynamo.rest.forms.files import FileForms
+from dynamo.rest.forms.status import StatusForm
+from dynamo.rest.v1.buckets import BucketsApi
+from dynamo.rest.v1.files import FilesApi
+from dynamo.rest.v1.listing import ListingApi
+
+
+def rest_apps(coordinator: Coordinator) -> tuple[ApiRoutes, ...]:
+    """Return the Klein apps of the forms and of `/v1`, for `dynamo.http.site.site`."""
+    return (
+        BucketForms(coordinator).app,
+        FileForms(coordinator).app,
+        FileDownload(coordinator).app,
+        StatusForm(coordinator.view).app,
+        BucketsApi(coordinator).app,
+        ListingApi(coordinator).app,
+        FilesApi(coordinator).app,
+    )

@@ -1,0 +1,70 @@
+"""The forms that create and delete a bucket."""
+
+from __future__ import annotations
+
+import attrs
+import msgspec
+
+from dynamo.errors import BucketExists, BucketLocked, NoSuchBucket, Replaced, TooManyBuckets
+from dynamo.http.errors import Answer
+from dynamo.http.openapi.operation import describe
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.forms.fields import Success, answer, bucket_in, either_form, read_form
+from dynamo.rest.parameters import RETRY, BucketName, read_attempt
+
+
+class _BucketForm(msgspec.Struct):
+    name: BucketName
+
+
+@attrs.define(eq=False)
+class BucketForms:
+    """The routes `/create/bucket/` and `/delete/bucket/`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/create/bucket/", methods=["POST"])
+    @describe(
+        "Forms",
+        needs="form",
+        headers=RETRY,
+        body=either_form(_BucketForm),
+        answers={200: Success},
+        errors=(TooManyBuckets, BucketExists, Replaced),
+    )
+    async def create_bucket(self, request: Request) -> Answer:
+        """Create a bucket."""
+        name = bucket_in(await read_form(request), "name")
+        request.audit_note = AuditNote(target=name, is_change=True)
+        rights_of(request).require_making(name)
+        properties = BucketProperties(owner=request.access.key_id)
+        node, _ = await self.coordinator.create_bucket(
+            name, properties, attempt=read_attempt(request), client_left=request.has_client_left
+        )
+        return answer(Success("Success", host_of(node)))
+
+    @app.route("/delete/bucket/", methods=["POST"])
+    @describe(
+        "Forms",
+        needs="form",
+        headers=RETRY,
+        body=either_form(_BucketForm),
+        answers={200: Success},
+        errors=(NoSuchBucket, BucketLocked, Replaced),
+    )
+    async def remove_bucket(self, request: Request) -> Answer:
+        """Delete a bucket with all its files."""
+        name = bucket_in(await read_form(request), "name")
+        request.audit_note = AuditNote(target=name, is_change=True)
+        await rights_of(request).look_and_require("DeleteBucket", name)
+        node, _ = await self.coordinator.delete_bucket(
+            name, attempt=read_attempt(request), client_left=request.has_client_left
+        )
+        return answer(Success("Success", host_of(node)))

@@ -1,0 +1,95 @@
+"""The content of a file, at the URL that `/read/file/` names."""
+
+from __future__ import annotations
+
+import mimetypes
+
+import attrs
+
+from dynamo.errors import NoSuchFile
+from dynamo.http.errors import Answer
+from dynamo.http.openapi.operation import about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.model.names import decode_bucket, decode_key
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.forms.fields import refuse_query
+from dynamo.rest.object_response import (
+    FOUND,
+    READ_ERRORS,
+    READ_HEADERS,
+    UNTYPED,
+    describe_content,
+    found_headers,
+    serve_despite_replacement,
+    serve_version,
+)
+from dynamo.rest.reading.metadata import CONTENT_ENCODING
+
+_OPTIONS = RequestOptions()
+_TYPES = mimetypes.MimeTypes()
+_PACKED = {
+    "gzip": "application/gzip",
+    "bzip2": "application/x-bzip2",
+    "xz": "application/x-xz",
+    "compress": "application/x-compress",
+}
+"""Media types of compressed files, by the name that `mimetypes` gives the compression."""
+_SIBLINGS = {"X-Dynamo-Siblings": about(int, "The number of concurrent versions, if above 1.")}
+
+
+@attrs.define(eq=False)
+class FileDownload:
+    """The route `/file/{bucket}/{key}`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
+    @describe(
+        "Forms",
+        needs="read",
+        headers=READ_HEADERS,
+        answers=describe_content({**FOUND, **_SIBLINGS}),
+        errors=(NoSuchFile, *READ_ERRORS),
+        has_head=True,
+    )
+    async def download_file(self, request: Request, bucket: str, key: str) -> Answer | None:
+        """Download a file. Of concurrent versions, this is the newest."""
+        name = decode_bucket(bucket)
+        path = decode_key(key)
+        refuse_query(request)
+        request.foreground = True
+        return await serve_despite_replacement(lambda: self._serve(request, name, path))
+
+    async def _serve(self, request: Request, name: str, path: str) -> Answer | None:
+        found = await self.coordinator.get(name, path, options=_OPTIONS)
+        live = found.record.siblings()
+        if not live:
+            raise NoSuchFile(name, path)
+        headers = found_headers(self.coordinator, found)
+        if len(live) > 1:
+            headers.append((b"X-Dynamo-Siblings", b"%d" % len(live)))
+        newest = live[0]
+        rights_of(request).require_stored(name, path, newest)
+        kind = newest.content_type
+        if not kind or kind == UNTYPED:
+            kind = _guess_type(
+                path.rpartition("/")[2], newest.meta.get(CONTENT_ENCODING, "").lower()
+            )
+        return await serve_version(request, self.coordinator, found, newest, kind, headers)
+
+
+def _guess_type(name: str, encoding: str) -> str:
+    """Guess a file's media type from its name. `encoding` is its stored Content-Encoding.
+
+    `a.tar.gz` is a tar file only for a client that is told to decompress it. Without that
+    Content-Encoding it is a gzip file.
+    """
+    kind, packed = _TYPES.guess_type(name)
+    if packed is not None and packed != encoding:
+        return _PACKED.get(packed, UNTYPED)
+    return kind or UNTYPED

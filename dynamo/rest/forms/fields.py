@@ -1,0 +1,74 @@
+"""The fields of a form, and the answer to it, as all forms have them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal
+
+import msgspec
+
+from dynamo.errors import BadRequest
+from dynamo.http.errors import JSON, Answer
+from dynamo.http.query import parse_query
+from dynamo.http.request import Request
+from dynamo.kernel.model.names import check_bucket, check_key, decode_text
+from dynamo.rest.multipart_form import read_fields, refuse_options
+from dynamo.rest.write_headers import refuse_unheeded
+
+Fields = Mapping[str, bytes]
+"""The plain fields of a form, by name."""
+
+MULTIPART = "multipart/form-data"
+
+
+class Success(msgspec.Struct):
+    """The change is made."""
+
+    status: Literal["Success"]
+    node: str
+    """The node that did the request."""
+
+
+def either_form(fields: type) -> dict[str, type]:
+    """Return the body of a form without a file, for the description of a route."""
+    return {"application/x-www-form-urlencoded": fields, MULTIPART: fields}
+
+
+async def read_form(request: Request) -> dict[str, bytes]:
+    """Read a form that needs no file, and return its fields."""
+    refuse_unheeded(request.head.fields)
+    refuse_query(request)
+    return await read_fields(request)
+
+
+def refuse_query(request: Request) -> None:
+    """Refuse query parameters that only have an effect under `/v1`."""
+    if request.head.query:
+        refuse_options(name.decode("latin-1") for name, _ in parse_query(request.head.query))
+
+
+def bucket_and_key(fields: Fields) -> tuple[str, str]:
+    """Return the bucket and the key that the fields name."""
+    key = fields.get("name")
+    if not key:
+        raise missing("name")
+    return bucket_in(fields, "bucket"), check_key(decode_text(key))
+
+
+def bucket_in(fields: Fields, field: str) -> str:
+    """Return the name of a bucket that a field has."""
+    name = fields.get(field)
+    if not name:
+        raise missing(field)
+    return check_bucket(decode_text(name))
+
+
+def missing(field: str) -> BadRequest:
+    """Return the error for a form without this field."""
+    kind = "as a file with a file name" if field == "file" else "and not empty"
+    return BadRequest("missing_field", f"The form field {field!r} must be sent, {kind}.")
+
+
+def answer(content: object) -> Answer:
+    """Return JSON on a line of its own, because people read these answers in a terminal."""
+    return Answer(200, [(b"Content-Type", JSON)], msgspec.json.encode(content) + b"\n")

@@ -1,0 +1,212 @@
+"""The forms that create, update, delete and read a file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import ExitStack
+from typing import Literal
+
+import attrs
+import msgspec
+
+from dynamo.errors import (
+    BucketFull,
+    FileExists,
+    NoSuchBucket,
+    NoSuchFile,
+    Replaced,
+    TooManyVersions,
+)
+from dynamo.http.errors import Answer
+from dynamo.http.openapi.operation import describe
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.actors import short_names
+from dynamo.kernel.model.names import encode_key, encode_segment
+from dynamo.kernel.model.record import Context
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.contexts import context_token, read_context
+from dynamo.rest.forms.fields import (
+    MULTIPART,
+    Fields,
+    Success,
+    answer,
+    bucket_and_key,
+    either_form,
+    read_form,
+)
+from dynamo.rest.forms.upload import read_upload_form
+from dynamo.rest.object_response import Binary
+from dynamo.rest.parameters import RETRY, BucketName, FileName, read_attempt
+
+_OPTIONS = RequestOptions()
+_NAMES = frozenset(("name", "bucket"))
+_WRITE_ERRORS = (NoSuchBucket, Replaced, TooManyVersions)
+
+
+class _FileForm(msgspec.Struct):
+    name: FileName
+    bucket: BucketName
+
+
+class _DeleteForm(_FileForm):
+    context: str = ""
+    """The context from `/read/file/`. Versions that this read has not seen stay."""
+
+
+class _CreateForm(_FileForm):
+    file: Binary
+    """The content, as a part with a file name. Send it last, so that it can be streamed."""
+
+
+class _UpdateForm(_DeleteForm, kw_only=True):
+    file: Binary
+    """The content, as a part with a file name. Send it last, so that it can be streamed."""
+
+
+class _Written(Success):
+    """The file is stored."""
+
+    vector_clocks: dict[str, dict[str, int]]
+    """The vector clock of the file on each node that had answered by then."""
+
+
+class _FoundFile(Success):
+    """The file exists."""
+
+    url: str
+    """The path of its content."""
+
+    context: str
+    """Send this with an update or a delete, to replace just what you have read."""
+
+    vector_clocks: dict[str, dict[str, int]]
+    """The vector clock of the file on each node that had answered by then."""
+
+
+@attrs.define(eq=False)
+class FileForms:
+    """The routes `/create/file/`, `/update/file/`, `/delete/file/` and `/read/file/`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/create/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        needs="form",
+        headers=RETRY,
+        body={MULTIPART: _CreateForm},
+        answers={200: _Written},
+        errors=(FileExists, *_WRITE_ERRORS, BucketFull),
+    )
+    async def create_file(self, request: Request) -> Answer:
+        """Store a file that does not exist yet."""
+        return await self._store(request, "absent")
+
+    @app.route("/update/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        needs="form",
+        headers=RETRY,
+        body={MULTIPART: _UpdateForm},
+        answers={200: _Written},
+        errors=(*_WRITE_ERRORS, NoSuchFile, BucketFull),
+    )
+    async def update_file(self, request: Request) -> Answer:
+        """Replace a file that exists."""
+        return await self._store(request, "present")
+
+    @app.route("/delete/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        needs="form",
+        headers=RETRY,
+        body=either_form(_DeleteForm),
+        answers={200: Success},
+        errors=(*_WRITE_ERRORS, NoSuchFile),
+    )
+    async def delete_file(self, request: Request) -> Answer:
+        """Delete a file that exists."""
+        fields = await read_form(request)
+        bucket, key = bucket_and_key(fields)
+        request.audit_note = AuditNote(target=f"{bucket}/{key}")
+        await rights_of(request).look_and_require("DeleteObject", bucket, key)
+        request.foreground = True
+        context = await self._context(fields, bucket, key)
+        written = await self.coordinator.delete(
+            bucket,
+            key,
+            context=context,
+            options=_OPTIONS,
+            expect="present",
+            condition=rights_of(request).guard_of(bucket, key),
+            attempt=read_attempt(request),
+            client_left=request.has_client_left,
+        )
+        return answer(Success("Success", host_of(written.coordinator)))
+
+    @app.route("/read/file/", methods=["POST"])
+    @describe(
+        "Forms",
+        needs="form",
+        body=either_form(_FileForm),
+        answers={200: _FoundFile},
+        errors=(NoSuchBucket, NoSuchFile),
+    )
+    async def read_file(self, request: Request) -> Answer:
+        """Get the context, the vector clocks and the URL of a file."""
+        bucket, key = bucket_and_key(await read_form(request))
+        request.audit_note = AuditNote(target=f"{bucket}/{key}")
+        await rights_of(request).look_and_require("read", bucket, key)
+        request.foreground = True
+        found = await self.coordinator.get(bucket, key, options=_OPTIONS)
+        if not found.record.siblings():
+            raise NoSuchFile(bucket, key)
+        content = _FoundFile(
+            status="Success",
+            node=host_of(found.coordinator),
+            url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
+            context=context_token(self.coordinator, found),
+            vector_clocks=_vector_clocks(found.clocks),
+        )
+        return answer(content)
+
+    async def _store(self, request: Request, expect: Literal["absent", "present"]) -> Answer:
+        """Store the file of a form. `expect` says if the file must be new or must exist."""
+        is_new = expect == "absent"
+        needed = _NAMES if is_new else _NAMES | {"context"}
+        with ExitStack() as scope:
+            fields, upload = await read_upload_form(request, needed, self.coordinator, scope)
+            bucket, key = bucket_and_key(fields)
+            await rights_of(request).look_and_require("write", bucket, key)
+            written = await self.coordinator.put(
+                bucket,
+                key,
+                upload,
+                context={} if is_new else await self._context(fields, bucket, key),
+                options=_OPTIONS,
+                expect=expect,
+                condition=rights_of(request).guard_of(bucket, key),
+                attempt=read_attempt(request),
+                client_left=request.has_client_left,
+            )
+        clocks = _vector_clocks(written.clocks)
+        return answer(_Written("Success", host_of(written.coordinator), clocks))
+
+    async def _context(self, fields: Fields, bucket: str, key: str) -> Context | None:
+        token = fields.get("context", b"").decode("latin-1")
+        return await read_context(self.coordinator, token, bucket, key) if token else None
+
+
+def _vector_clocks(clocks: Mapping[str, Context]) -> dict[str, dict[str, int]]:
+    """Return the clock of each replica, with short names for the actors."""
+    names = short_names({actor for clock in clocks.values() for actor in clock})
+    return {
+        replica: {names[actor]: count for actor, count in clock.items()}
+        for replica, clock in clocks.items()
+    }

@@ -1,0 +1,38 @@
+"""The form that says which nodes are up."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import attrs
+
+from dynamo.http.errors import JSON, Answer
+from dynamo.http.openapi.operation import Returned, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.rest.forms.fields import answer
+
+_MEMBERS = {JSON.decode(): dict[str, Literal["Live", "Down"]]}
+
+
+@attrs.define(eq=False)
+class StatusForm:
+    """The route `/status/`."""
+
+    view: ClusterView
+
+    app = ApiRoutes()
+
+    @app.route("/status/", methods=["GET", "POST"])
+    @describe(
+        "Forms",
+        needs="any key",
+        answers={200: Returned(_MEMBERS, "The state of each node, by name.")},
+    )
+    async def get_status(self, request: Request) -> Answer:
+        """List the nodes, and say which are up."""
+        members = {member.name: member.liveness for member in self.view.members()}
+        up = {host_of(name) for name in members if members[name] in ("alive", "suspect")}
+        return answer({host: "Live" if host in up else "Down" for host in by_host(members)})

@@ -1,0 +1,139 @@
+"""A form with a file, whose fields may come in any order.
+
+The file is streamed to the coordinator if the fields that the write needs came before it. The
+coordinator sees the end of the file only after the rest of the form has been read. If the form
+breaks off behind the file, nothing is stored.
+
+If a needed field may still follow, the coordinator stages the file first. It is written once the
+form is complete.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import attrs
+
+from dynamo.errors import AccessDenied, BadRequest
+from dynamo.http.request import Request
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import Upload
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, refuse_query
+from dynamo.rest.multipart_form import (
+    Form,
+    FormPart,
+    add_field,
+    multipart_boundary,
+    read_field,
+    read_fields,
+)
+from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
+from dynamo.rest.write_headers import FORM, META_PREFIX, check_digests, read_stored, refuse_unheeded
+from dynamo.runtime.byte_source import ByteSource
+
+
+async def read_upload_form(
+    request: Request, needed: frozenset[str], coordinator: Coordinator, scope: ExitStack
+) -> tuple[Fields, Upload]:
+    """Read a form until its file can be stored. Return the fields so far, and the file.
+
+    `needed` are the fields that change the write. A staged file is kept until the end of `scope`.
+    """
+    refuse_unheeded(request.head.fields, FORM)
+    refuse_query(request)
+    boundary = multipart_boundary(request)
+    if boundary is None:
+        bucket_and_key(await read_fields(request))
+        raise missing("file")
+    request.foreground = True
+    form = Form(request.body, boundary, signed_in=request.head.fields)
+    upload = None
+    fields: dict[str, bytes] = {}
+    async for part in form.parts():
+        if part.filename is None or part.name != "file":
+            await _add_plain_field(fields, part)
+        elif upload is not None:
+            raise _two_files()
+        elif not part.filename:
+            raise missing("file")
+        elif isinstance(request.body, BufferedBody):
+            # The whole form is in memory already, so staging the file would only cost time.
+            whole = BufferedBody(await part.read(request.body.length or 0))
+            upload = _upload(request, part, whole)
+        elif needed <= fields.keys():
+            return fields, _upload(request, part, _UntilFormEnds(part, form, fields))
+        else:
+            upload = _upload(request, part, part)
+            await _require_sender(request, fields)
+            upload = await coordinator.stage(upload, scope)
+    if upload is None:
+        bucket_and_key(fields)
+        raise missing("file")
+    return fields, upload
+
+
+async def _require_sender(request: Request, fields: Fields) -> None:
+    """Raise `AccessDenied` if a client may not send its file before the rest of the form.
+
+    Otherwise anybody could fill the disk of this node with files that are refused in the end.
+    """
+    if "name" in fields and "bucket" in fields:
+        await rights_of(request).look_and_require("write", *bucket_and_key(fields))
+    elif not rights_of(request).can_store():
+        raise AccessDenied(
+            "no_credentials" if request.access.kind == "nobody" else "access_denied",
+            "Send the fields 'name' and 'bucket' before a large file. They can only come later "
+            "with an access key that may store files in some bucket.",
+        )
+
+
+@attrs.define(eq=False)
+class _UntilFormEnds:
+    """A file inside a form, as a `ByteSource` that ends only when the whole form has been read.
+
+    If the rest of the form is broken, the reader gets the error instead of the last bytes.
+    """
+
+    part: FormPart
+    form: Form
+    fields: dict[str, bytes]
+    length: None = None
+
+    async def read(self, size: int) -> bytes:
+        """Return the next `size` bytes of the file, or fewer at its end."""
+        data = await self.part.read(size)
+        if len(data) < size:
+            async for part in self.form.parts():
+                if part.name == "file" and part.filename is not None:
+                    raise _two_files()
+                await _add_plain_field(self.fields, part)
+        return data
+
+
+async def _add_plain_field(fields: dict[str, bytes], part: FormPart) -> None:
+    """Add a plain field to `fields`. Skip a file that has another name than "file"."""
+    if part.filename is None:
+        add_field(fields, part.name, await read_field(part))
+    else:
+        await part.skip()
+
+
+def _upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
+    """Return the file with the metadata from its part's headers.
+
+    The request's own headers describe the form, not the file, for example a browser's
+    Cache-Control. Only its X-Dynamo-Meta-* headers are stored with the file.
+    """
+    content_type = part.fields.get(b"content-type", b"").decode()
+    if len(content_type) > CONTENT_TYPE_CHARS_MAX:
+        raise BadRequest("bad_form", "The file's Content-Type is too long.")
+    fields = {k: v for k, v in request.head.fields.items() if k.startswith(META_PREFIX)}
+    body = check_digests(body, part.fields)
+    meta = read_stored({**fields, **part.fields})
+    return Upload(body=body, content_type=content_type, meta=meta)
+
+
+def _two_files() -> BadRequest:
+    return BadRequest("bad_form", "There is more than one file in the form.")

@@ -1,0 +1,221 @@
+"""Buckets and their properties under `/v1`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Literal
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from dynamo.errors import (
+    BadRequest,
+    BucketExists,
+    BucketLocked,
+    Replaced,
+    SettingsFull,
+    TooManyBuckets,
+)
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.http.browser_guard import require_json
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Returned, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.json_body import decode_body
+from dynamo.rest.object_response import COORDINATOR, header_value, timestamp
+from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
+from dynamo.rest.write_headers import read_small, refuse_unheeded
+from dynamo.text.values import SIZE
+
+PROPERTIES_BYTES_MAX = 4096
+
+_Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
+
+
+class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
+    """The properties to change. Null asks for the default, and those that are left out stay."""
+
+    n: Copies | UnsetType | None = UNSET
+    """The copies of each file."""
+
+    r: Copies | Literal["quorum"] | UnsetType | None = UNSET
+    """The copies that must answer a read."""
+
+    w: Copies | Literal["quorum"] | UnsetType | None = UNSET
+    """The copies that must confirm a write."""
+
+    conflicts: Literal["siblings", "latest"] | UnsetType | None = UNSET
+    """Of concurrent versions, keep all or only the newest."""
+
+    quorum: Literal["sloppy", "strict"] | UnsetType | None = UNSET
+    """`strict` counts only owners, and no nodes in their place."""
+
+    public: Literal["read", "list"] | UnsetType | None = UNSET
+    """What everybody may do without a key. `list` includes `read`."""
+
+    max_bytes: _Bytes | UnsetType | None = UNSET
+    """The size from which the bucket takes no more files."""
+
+    def apply_to(self, present: BucketProperties) -> BucketProperties:
+        """Return the properties with these changes. Raise `BadRequest` if they conflict."""
+        named = {k: v for k, v in msgspec.structs.asdict(self).items() if v is not UNSET}
+        has_versions = bool(versioning_of(present))
+        if has_versions and self.conflicts == "siblings":
+            raise BadRequest(
+                "bad_properties",
+                "The bucket keeps all versions of a file, so it can have no siblings.",
+            )
+        if self.conflicts is None:
+            named["conflicts"] = "latest" if has_versions else "siblings"
+        wanted = msgspec.structs.replace(present, **named)
+        for name, size in (("r", wanted.r), ("w", wanted.w)):
+            if isinstance(size, int) and wanted.n is not None and size > wanted.n:
+                raise BadRequest(
+                    "bad_properties",
+                    f"The bucket would have {name} = {size} and n = {wanted.n}, but {name} cannot "
+                    "be more than n. Set both in one request.",
+                )
+        return wanted
+
+
+class _Bucket(msgspec.Struct):
+    """A bucket. A property that is null has the cluster's default."""
+
+    name: str
+    created: Moment
+    n: int | None
+    r: int | Literal["quorum"] | None
+    w: int | Literal["quorum"] | None
+    conflicts: Literal["siblings", "latest"]
+    quorum: Literal["sloppy", "strict"] | None
+    public: Literal["read", "list"] | None
+    max_bytes: int | None
+
+
+class _CountedBucket(_Bucket):
+    """A bucket with the number and the size of its files, which are null if nobody knows them."""
+
+    objects: int | None = None
+    bytes: int | None = None
+    exact: bool | None = None
+    """False if copies were missing or on their way when the files were counted."""
+
+    versions: int | UnsetType = UNSET
+    """All versions and delete markers. Only in a bucket with versioning."""
+
+
+class _Buckets(msgspec.Struct):
+    """The buckets that the client may see."""
+
+    buckets: list[_CountedBucket]
+
+
+@attrs.define(eq=False)
+class BucketsApi:
+    """The routes `/v1/buckets` and `/v1/buckets/{bucket}`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets", methods=["GET"])
+    @describe("Buckets", needs="any key", answers={200: _Buckets})
+    async def list_buckets(self, request: Request) -> Answer:
+        """List the buckets."""
+        read_query(request, NO_PARAMETERS)
+        buckets = [b for b in await self.coordinator.list_buckets() if rights_of(request).sees(b)]
+        totals = await self.coordinator.count_files(buckets)
+        return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
+
+    @app.route("/v1/buckets/<bucket>", methods=["PUT"])
+    @describe(
+        "Buckets",
+        needs="make bucket",
+        headers=RETRY,
+        body=_BucketChange,
+        answers={
+            200: Returned(_Bucket, "The bucket was there, and is now like this.", COORDINATOR),
+            201: Returned(_Bucket, "The bucket is new.", COORDINATOR),
+        },
+        errors=(TooManyBuckets, BucketExists, Replaced, SettingsFull),
+    )
+    async def put_bucket(self, request: Request, bucket: str) -> Answer:
+        """Create a bucket, or change the properties that the body names."""
+        name = decode_bucket(bucket)
+        read_query(request, NO_PARAMETERS)
+        refuse_unheeded(request.head.fields)
+        data = await read_small(request, PROPERTIES_BYTES_MAX, "bucket's properties")
+        if data:
+            require_json(request.head.fields)
+        sent = decode_body(data, _BucketChange, "bad_properties")
+        properties = sent.apply_to(BucketProperties(owner=request.access.key_id))
+
+        def has_left() -> bool:
+            # Another client may have made the bucket since the first check.
+            rights_of(request).require_making(name)
+            return request.has_client_left()
+
+        node, made, new = await self.coordinator.put_bucket(
+            name,
+            properties,
+            edit=sent.apply_to,
+            attempt=read_attempt(request),
+            client_left=has_left,
+        )
+        headers = [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]
+        return json_answer(_bucket_json(made), 201 if new else 200, headers)
+
+    @app.route("/v1/buckets/<bucket>", methods=["GET"])
+    @describe("Buckets", needs="see bucket", answers={200: _CountedBucket})
+    async def get_bucket(self, request: Request, bucket: str) -> Answer:
+        """Get the properties and the size of a bucket."""
+        name = decode_bucket(bucket)
+        read_query(request, NO_PARAMETERS)
+        found = await self.coordinator.find_bucket(name)
+        return json_answer(_counted_json(found, await self.coordinator.count_files([found])))
+
+    @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
+    @describe(
+        "Buckets",
+        needs="DeleteBucket",
+        headers=RETRY,
+        answers={204: Returned(None, "The bucket is gone.", COORDINATOR)},
+        errors=(BucketLocked, Replaced),
+    )
+    async def delete_bucket(self, request: Request, bucket: str) -> Answer:
+        """Delete a bucket with all its files."""
+        name = decode_bucket(bucket)
+        read_query(request, NO_PARAMETERS)
+        refuse_unheeded(request.head.fields)
+        node, _ = await self.coordinator.delete_bucket(
+            name, attempt=read_attempt(request), client_left=request.has_client_left
+        )
+        return Answer(204, [(b"X-Dynamo-Coordinator", header_value(host_of(node)))])
+
+
+def _bucket_json(bucket: Bucket) -> _Bucket:
+    properties = bucket.properties
+    return _Bucket(
+        name=bucket.name,
+        created=timestamp(bucket.created_ms),
+        n=properties.n,
+        r=properties.r,
+        w=properties.w,
+        conflicts=properties.conflicts,
+        quorum=properties.quorum,
+        public=properties.public,
+        max_bytes=properties.max_bytes,
+    )
+
+
+def _counted_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
+    counted = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
+    return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counted)

@@ -1,0 +1,277 @@
+"""Store, read and delete a file under `/v1`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+import msgspec
+
+from dynamo.errors import (
+    BucketFull,
+    NoSuchFile,
+    NoSuchVersion,
+    PreconditionFailed,
+    Replaced,
+    TooManyVersions,
+)
+from dynamo.http.errors import Answer, answer_error, json_answer
+from dynamo.http.openapi.operation import Named, Returned, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import WriteResult
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.actors import node_of, short_names
+from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.names import decode_bucket, decode_key
+from dynamo.kernel.model.record import Context, Version
+from dynamo.rest.client_rights import rights_of
+from dynamo.rest.contexts import context_token, read_context
+from dynamo.rest.object_response import (
+    FOUND,
+    NODES,
+    READ_ERRORS,
+    READ_HEADERS,
+    UNTYPED,
+    Binary,
+    Headers,
+    describe_content,
+    found_headers,
+    header_value,
+    node_headers,
+    serve_despite_replacement,
+    serve_version,
+    timestamp,
+)
+from dynamo.rest.parameters import (
+    READ_OPTIONS,
+    RETRY,
+    VERSION_TAG,
+    WRITE_OPTIONS,
+    Moment,
+    read_attempt,
+    read_condition,
+    read_options,
+    read_query,
+)
+from dynamo.rest.v1.listing import ListingApi
+from dynamo.rest.write_headers import (
+    CONTEXT,
+    CONTEXT_HEADERS,
+    FILE_HEADERS,
+    PUT,
+    read_upload,
+    refuse_unheeded,
+)
+
+_GET_PARAMETERS: Named = {
+    "version": about(str, "The id of one of several concurrent versions, or of an old version."),
+    **READ_OPTIONS,
+}
+_WRITE_ERRORS = (Replaced, TooManyVersions, PreconditionFailed)
+_VERSION: Named = {"X-Dynamo-Version": about(str, "The id of this version.")}
+
+
+class _StoredFile(msgspec.Struct):
+    """The version that a write has made."""
+
+    id: str
+    size: int
+    etag: str
+
+
+class _Sibling(msgspec.Struct):
+    """A version beside concurrent ones."""
+
+    id: str
+    """Get its content with `?version=`."""
+
+    node: str
+    modified: Moment
+    size: int
+    etag: str
+    clock: dict[str, int]
+    """The node that has named the version, and its counter."""
+
+
+class _Siblings(msgspec.Struct):
+    """The concurrent versions of a file, the newest first."""
+
+    versions: list[_Sibling]
+    context: str
+    """A write with this as its `X-Dynamo-Context` replaces all of them."""
+
+
+@attrs.define(eq=False)
+class FilesApi:
+    """The routes `/v1/buckets/{bucket}/objects/{key}`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["PUT"])
+    @describe(
+        "Files",
+        needs="write",
+        query=WRITE_OPTIONS,
+        headers={**CONTEXT_HEADERS, **RETRY, **FILE_HEADERS},
+        body={UNTYPED: Binary},
+        answers={200: Returned(_StoredFile, headers={**VERSION_TAG, **NODES})},
+        errors=(NoSuchFile, *_WRITE_ERRORS, BucketFull),
+    )
+    async def put_object(self, request: Request, bucket: str, key: str) -> Answer:
+        """Store a file.
+
+        Without a context or a condition, it replaces the versions that the coordinating node knows.
+        The body may have any type. Content-Type and each `X-Dynamo-Meta-NAME` are stored with it.
+        """
+        name, path = decode_bucket(bucket), decode_key(key)
+        options = read_options(read_query(request, WRITE_OPTIONS))
+        refuse_unheeded(request.head.fields, PUT)
+        upload = read_upload(request)
+        request.foreground = True
+        context = await self._context(request, name, path)
+        written = await self.coordinator.put(
+            name,
+            path,
+            upload,
+            context=context,
+            options=options,
+            condition=read_condition(request, name, path),
+            attempt=read_attempt(request),
+            client_left=request.has_client_left,
+        )
+        version = written.version
+        assert version is not None, "a put makes a version"
+        headers = [(b"ETag", b'"%s"' % version.etag.encode()), *_written_headers(written)]
+        return json_answer(_StoredFile(version.id, version.size, version.etag), 200, headers)
+
+    @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
+    @describe(
+        "Files",
+        needs="DeleteObject",
+        query=WRITE_OPTIONS,
+        headers={**CONTEXT_HEADERS, **RETRY},
+        answers={204: Returned(None, "The file is gone, or was not there.", NODES)},
+        errors=(NoSuchFile, *_WRITE_ERRORS),
+    )
+    async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
+        """Delete a file."""
+        name, path = decode_bucket(bucket), decode_key(key)
+        options = read_options(read_query(request, WRITE_OPTIONS))
+        refuse_unheeded(request.head.fields, CONTEXT)
+        request.foreground = True
+        context = await self._context(request, name, path)
+        written = await self.coordinator.delete(
+            name,
+            path,
+            context=context,
+            options=options,
+            condition=read_condition(request, name, path),
+            attempt=read_attempt(request),
+            client_left=request.has_client_left,
+        )
+        return Answer(204, _written_headers(written))
+
+    @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
+    @describe(
+        "Files",
+        needs="read",
+        query=_GET_PARAMETERS,
+        headers=READ_HEADERS,
+        answers={
+            **describe_content({**_VERSION, **FOUND}),
+            300: Returned(_Siblings, headers=FOUND),
+        },
+        errors=(NoSuchFile, NoSuchVersion, *READ_ERRORS),
+        error_headers={404: FOUND},
+        has_head=True,
+    )
+    async def get_object(self, request: Request, bucket: str, key: str) -> Answer | None:
+        """Read a file.
+
+        The 404 for a file that is missing or deleted has an `X-Dynamo-Context` too.
+        """
+        if not key:
+            # The path ended in `/objects/`.
+            return await ListingApi(self.coordinator).list_objects(request, bucket)
+        name, path = decode_bucket(bucket), decode_key(key)
+        given = read_query(request, _GET_PARAMETERS)
+        request.foreground = True
+        return await serve_despite_replacement(lambda: self._answer(request, name, path, given))
+
+    async def _answer(
+        self, request: Request, name: str, path: str, given: Mapping[str, str]
+    ) -> Answer | None:
+        wanted = given.get("version")
+        if wanted is not None and is_id(wanted):
+            return await self._answer_old(request, name, path, given)
+        found = await self.coordinator.get(name, path, options=read_options(given))
+        headers = found_headers(self.coordinator, found)
+        live = found.record.siblings()
+        if not live:
+            # A deleted file still has a context, which the client can send with its next write.
+            missing = answer_error(NoSuchFile(name, path), request.path)
+            return Answer(missing.status, [*missing.headers, *headers], missing.body)
+        if wanted is not None:
+            version = _pick(live, wanted)
+        elif len(live) > 1:
+            return _choices(context_token(self.coordinator, found), live, headers)
+        else:
+            version = live[0]
+        rights_of(request).require_stored(name, path, version)
+        headers.append((b"X-Dynamo-Version", header_value(version.id)))
+        kind = version.content_type or UNTYPED
+        return await serve_version(request, self.coordinator, found, version, kind, headers)
+
+    async def _answer_old(
+        self, request: Request, name: str, path: str, given: Mapping[str, str]
+    ) -> Answer | None:
+        """Answer with a version that versioning has kept."""
+        wanted, options = given["version"], read_options(given)
+        found = await self.coordinator.get(name, path, options=options, version_id=wanted)
+        version = next(iter(found.record.siblings()), None)
+        rights_of(request).require_old(name, path, version)
+        if version is None or is_delete_marker(version):
+            raise NoSuchVersion(f"The file has no version {wanted!r} with a content.")
+        headers = [(b"X-Dynamo-Version", header_value(wanted))]
+        kind = version.content_type or UNTYPED
+        return await serve_version(request, self.coordinator, found, version, kind, headers)
+
+    async def _context(self, request: Request, bucket: str, key: str) -> Context | None:
+        token = request.header(b"x-dynamo-context")
+        return None if token is None else await read_context(self.coordinator, token, bucket, key)
+
+
+def _written_headers(written: WriteResult) -> Headers:
+    return list(node_headers(written.coordinator, written.replicas))
+
+
+def _pick(live: tuple[Version, ...], wanted: str) -> Version:
+    for version in live:
+        if version.id == wanted:
+            return version
+    raise NoSuchVersion(f"The file has no version {wanted!r}. It may have been replaced.")
+
+
+def _choices(context: str, live: tuple[Version, ...], headers: Headers) -> Answer:
+    """Return a response 300 that lists the concurrent versions (siblings).
+
+    A client that writes with this `context` replaces all of them, and so resolves the conflict.
+    """
+    names = short_names(version.actor for version in live)
+    versions = [
+        _Sibling(
+            id=version.id,
+            node=host_of(node_of(version.actor)),
+            modified=timestamp(wall_ms_of(version.stamp)),
+            size=version.size,
+            etag=version.etag,
+            clock={names[version.actor]: version.counter},
+        )
+        for version in live
+    ]
+    return json_answer(_Siblings(versions, context), 300, headers)

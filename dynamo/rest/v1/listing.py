@@ -1,0 +1,95 @@
+"""The list of a bucket's files under `/v1`, in pages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+import msgspec
+
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, about, describe
+from dynamo.http.request import Request
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import ListEntry
+from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import (
+    PAGE_LIMIT,
+    PREFIX,
+    READ_OPTIONS,
+    Moment,
+    read_count,
+    read_options,
+    read_query,
+)
+
+LIST_LIMIT_MAX = 1000
+
+_LIST_PARAMETERS: Named = {
+    **PREFIX,
+    "delimiter": about(str, "With `/`, the page has folders in place of the files in them."),
+    "start_after": about(str, "Only names behind this one. Give `next` of the last page."),
+    **PAGE_LIMIT,
+    **READ_OPTIONS,
+}
+
+
+class _ListedFile(msgspec.Struct, omit_defaults=True):
+    """A file in a listing, with its newest version."""
+
+    key: str
+    size: int
+    etag: str
+    modified: Moment
+    unreadable: bool = False
+    """True if no node that has answered has the content."""
+
+    versions: int = 1
+    """The number of concurrent versions."""
+
+
+class _FilePage(msgspec.Struct):
+    """A page of files and folders, ordered by the bytes of their names."""
+
+    objects: list[_ListedFile]
+    prefixes: Sequence[str]
+    """The folders, if the request has a delimiter."""
+
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
+
+
+@attrs.define(eq=False)
+class ListingApi:
+    """The route `/v1/buckets/{bucket}/objects`."""
+
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
+    @describe("Files", needs="list", query=_LIST_PARAMETERS, answers={200: _FilePage})
+    async def list_objects(self, request: Request, bucket: str) -> Answer:
+        """List the files of a bucket."""
+        name = decode_bucket(bucket)
+        given = read_query(request, _LIST_PARAMETERS)
+        limit = read_count("limit", given.get("limit", str(LIST_LIMIT_MAX)), 10**9)
+        page = await self.coordinator.list(
+            name,
+            prefix=given.get("prefix", ""),
+            delimiter=given.get("delimiter", ""),
+            start_after=given.get("start_after", ""),
+            limit=min(limit, LIST_LIMIT_MAX),
+            options=read_options(given),
+        )
+        objects = [_listed_json(listed) for listed in page.objects]
+        return json_answer(_FilePage(objects, page.prefixes, page.next))
+
+
+def _listed_json(listed: ListEntry) -> _ListedFile:
+    modified, is_unreadable = timestamp(listed.modified_ms), not listed.is_readable
+    return _ListedFile(
+        listed.key, listed.size, listed.etag, modified, is_unreadable, listed.versions
+    )
