@@ -12,7 +12,15 @@ from hypothesis import strategies as st
 from dynamo.errors import StorageFull
 from tests.rest.conftest import three_nodes
 from tests.support.examples import examples
-from tests.support.http import Client, Response, failure, logged_errors, multipart, request_bytes
+from tests.support.http import (
+    Client,
+    Errors,
+    Response,
+    failure,
+    logged_errors,
+    multipart,
+    request_bytes,
+)
 from tests.support.rest import Calls, RestCluster
 
 __all__ = ["logged_errors"]
@@ -446,9 +454,12 @@ def test_a_quorum_error_says_how_many_replicas_answered(
     assert "1 answered" in response.json()["detail"]
 
 
-def test_the_client_is_told_what_its_node_cannot_do(client: Client, cluster: RestCluster) -> None:
+def test_the_client_is_told_what_its_node_cannot_do(
+    client: Client, cluster: RestCluster, logged_errors: Errors
+) -> None:
     cluster.nodes["n1"].drive.fault = StorageFull()
     assert failure(send_file(client, "/create/file/", LARGE)) == (507, "storage_full")
+    logged_errors.clear()  # The node cannot even delete the chunks that it has got.
     cluster.nodes["n1"].view.joined = False
     assert failure(post(client, "/create/bucket/", name="c")) == (503, "not_ready")
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import base64
 import hashlib
+from unittest.mock import ANY
 from urllib.parse import quote
 
 import pytest
+from blake3 import blake3
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -26,7 +28,7 @@ LARGE = bytes(range(256)) * 1000
 
 def siblings(cluster: RestCluster) -> None:
     """Write two concurrent versions, the second through a node that has lost its disk once."""
-    cluster.wipe("n2")
+    cluster.nodes["n2"].node_state.actor = "n2~2"
     cluster.file("k", b"one", at="n1")
     cluster.file("k", b"three", at="n2")
 
@@ -132,9 +134,10 @@ def test_a_listing_is_sorted_and_leaves_out_deleted_objects(
     assert response.json()["objects"][0] == {
         "key": "a.txt",
         "size": 3,
-        "etag": hashlib.md5(b"xyz").hexdigest(),
-        "modified": "2023-11-14T22:13:20.000Z",
+        "etag": blake3(b"xyz").hexdigest(),
+        "modified": ANY,
     }
+    assert response.json()["objects"][0]["modified"].startswith("2023-11-14T22:13:20.")
     assert response.json()["next"] is None
     assert names(client.ask("GET", B + "/objects/")) == names(response)
 
@@ -189,7 +192,7 @@ def test_a_listing_of_a_missing_bucket_is_not_found(client: Client) -> None:
 def test_an_object_is_written_read_and_deleted(client: Client) -> None:
     headers = {"Content-Type": "text/plain; charset=utf-8", "X-Dynamo-Meta-Colour": "grün"}
     put = client.ask("PUT", K, b"hello", headers)
-    etag = hashlib.md5(b"hello").hexdigest()
+    etag = blake3(b"hello").hexdigest()
     assert (put.status, put.headers["etag"]) == (200, f'"{etag}"')
     assert put.json() == {"id": "n1.1", "size": 5, "etag": etag}
     assert put.headers["x-dynamo-coordinator"] == "n1"

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
+from blake3 import blake3
 from twisted.internet.defer import Deferred
 
 from dynamo.http.request import SEND_BYTES
@@ -37,20 +38,21 @@ def test_a_read_of_siblings_answers_with_the_list_of_them(
         {
             "id": "n2~2.1",
             "node": "n2",
-            "modified": "2023-11-14T22:13:20.000Z",
+            "modified": ANY,
             "size": 5,
-            "etag": hashlib.md5(b"three").hexdigest(),
+            "etag": blake3(b"three").hexdigest(),
             "clock": {"n2~2": 1},
         },
         {
             "id": "n1.1",
             "node": "n1",
-            "modified": "2023-11-14T22:13:20.000Z",
+            "modified": ANY,
             "size": 3,
-            "etag": hashlib.md5(b"one").hexdigest(),
+            "etag": blake3(b"one").hexdigest(),
             "clock": {"n1": 1},
         },
     ]
+    assert all(each["modified"].startswith("2023-11-14T22:13:20.") for each in told["versions"])
     assert client.ask("HEAD", K).status == 300
     assert client.ask("GET", K + "?version=n1.1").body == b"one"
     assert client.ask("GET", K + "?version=n2~2.1").body == b"three"
@@ -252,8 +254,9 @@ def test_a_read_fails_after_some_attempts_if_chunks_are_missing(
 def test_a_stream_that_fails_after_its_first_byte_breaks_the_connection(
     client: Client, cluster: RestCluster, calls: Calls
 ) -> None:
-    version = cluster.file("k", body_of(8 * CHUNK_BYTES))
-    del cluster.nodes["n1"].chunks.stored[version.chunks[-1]]
+    cluster.file("k", body_of(8 * CHUNK_BYTES))
+    (version,) = cluster.live("n1", "k")
+    cluster.nodes["n1"].rot(version.chunks[-1])
     client.send(request_bytes("GET", K))
     assert client.wire.value().startswith(b"HTTP/1.1 200 OK")
     assert read_responses(client.wire.value()) == []
