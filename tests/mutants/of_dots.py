@@ -161,6 +161,7 @@ MUTANTS = (
                 "if client_left():",
                 "if False:",
             ),
+            Edit("dynamo.http.router:Router._admit", "raise ClientLeft", "pass"),
         ),
     ),
 )
