@@ -1,6 +1,6 @@
 """Compares the cost of a PUT and a GET with that at another commit.
 
-    python bench/against.py COMMIT [--rounds 3] [--seconds 10] [--nodes 3 5]
+    python -m bench.against COMMIT [--rounds 3] [--seconds 10] [--nodes 3 5]
                                    [--conflicts siblings latest strict s3]
 
 Each round starts nodes of that commit and nodes of this tree, side by side. Then they get the same
@@ -36,11 +36,9 @@ from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.clients import Spec
+from bench.harness.clients import Spec
+from bench.harness.nodes import ROOT, Process, free_port, start_nodes, stop_all
 from bench.load import KIB, load, say, unit_cost
-from bench.nodes import ROOT, Process, free_port, start_nodes, stop_all
 from bench.s3 import ADMIN, bearer, make_key
 
 WARM_S = 3.0

@@ -1,7 +1,7 @@
 """Compares a host with several processes to a node with one. It needs the program wrk.
 
-    python bench/cores.py [--processes 2] [--rounds 5] [--seconds 5] [--api /v1]
-    python bench/cores.py --rest [--processes 8] [--seconds 60]
+    python -m bench.cores [--processes 2] [--rounds 5] [--seconds 5] [--api /v1]
+    python -m bench.cores --rest [--processes 8] [--seconds 60]
 
 Each is a cluster of its own with one copy of each file. 32 clients put and get objects of 4 KiB at
 one address, in turns, by signed links of S3 or through `/v1` without keys. The clients run on the
@@ -27,9 +27,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.nodes import Process, free_port, start_nodes, stop_all
+from bench.harness.nodes import Process, free_port, start_nodes, stop_all
 from bench.s3 import ADMIN, PROPERTIES, bearer, make_key
 from dynamo.features.access.rules.signature_v4 import make_link
 
@@ -81,7 +79,10 @@ def sign_links(store: Store, method: str, prefix: str, count: int) -> list[str]:
 def run_wrk(stores: Sequence[Store], method: str, prefix: str, amount: int, seconds: int) -> Run:
     """Put objects of `amount` bytes, or get any of the first `amount`. Stores share the clients."""
     options = ["-t1", f"-c{CLIENTS // len(stores)}", f"-d{seconds}s", "--timeout=10s"]
-    wrk, commands = ["wrk", *options, "-s", str(Path(__file__).with_suffix(".lua"))], []
+    wrk, commands = (
+        ["wrk", *options, "-s", str(Path(__file__).parent / "harness" / "cores.lua")],
+        [],
+    )
     for store in stores:
         links = sign_links(store, method, prefix, amount if method == "GET" else PUTS_MAX * seconds)
         url = f"http://{store.address}{store.path}{prefix}"

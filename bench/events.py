@@ -1,6 +1,6 @@
 """Measures what listeners cost a PUT, and whether a webhook learns everything while nodes die.
 
-    python bench/events.py [--only cost|kills] [--rounds 5] [--seconds 4] [--writes 10000]
+    python -m bench.events [--only cost|kills] [--rounds 5] [--seconds 4] [--writes 10000]
                            [--against COMMIT]
 
 `cost`: the CPU time of three nodes for each PUT of 4 KiB, until the listener has got it. Each round
@@ -30,12 +30,10 @@ from itertools import cycle
 from pathlib import Path
 from threading import Event
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from bench.against import export
-from bench.clients import Spec
+from bench.harness.clients import Spec
+from bench.harness.nodes import ROOT, Process, free_port, start_nodes, stop_all
 from bench.load import KIB, load, say
-from bench.nodes import ROOT, Process, free_port, start_nodes, stop_all
 
 CLIENTS, WRITERS = 32, 8
 WARM_S, DOWN_S, UP_S = 2.0, 3.0, 1.0
@@ -242,7 +240,7 @@ def main() -> None:
         "flaky": {"url": f"{url}flaky"},
     }
     with tempfile.TemporaryDirectory(prefix="dynamo-events-") as name:
-        command = [sys.executable, str(ROOT / "bench" / "receiver.py"), str(port)]
+        command = [sys.executable, str(ROOT / "bench" / "harness" / "receiver.py"), str(port)]
         receiver, nodes = Process("receiver", command, port, Path(name)), []
         earlier: list[Process] = []
         try:

@@ -1,6 +1,6 @@
 """Measures how much thousands of idle or stalled clients slow down the others.
 
-    python bench/flood.py [--idle 10000] [--uploads 1000] [--downloads 1000] [--seconds 15]
+    python -m bench.flood [--idle 10000] [--uploads 1000] [--downloads 1000] [--seconds 15]
 
 A few clients store and read small and large objects. First they are alone. Then thousands of others
 hold a connection: some idle, some in the middle of an upload or a download that does not go on. The
@@ -22,10 +22,8 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.nodes import Process, start_nodes, stop_all
-from bench.report import publish
+from bench.harness.nodes import Process, start_nodes, stop_all
+from bench.harness.report import publish
 
 BUCKET = "/v1/buckets/flood"
 MIB = 1 << 20

@@ -1,6 +1,6 @@
 """Measures how long clients wait while a node is frozen, like a paused virtual machine.
 
-    python bench/freeze.py [--nodes 3 5] [--seconds 10] [--page docs/BENCHMARKS.md]
+    python -m bench.freeze [--nodes 3 5] [--seconds 10] [--page docs/BENCHMARKS.md]
 
 Clients store and read objects of 4 KiB through all nodes but the last (N=3, R=2, W=2, profile lan).
 First all nodes run. Then the last one is frozen with SIGSTOP for some seconds, under the same load.
@@ -25,10 +25,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.nodes import Process, start_nodes, stop_all
-from bench.report import publish
+from bench.harness.nodes import Process, start_nodes, stop_all
+from bench.harness.report import publish
 
 CLIENTS = 2
 """Number of clients for each method and node."""

@@ -1,193 +1,341 @@
-"""Measures how fast the membership protocol finds dead nodes, and how much traffic it needs.
+"""Measures how fast real nodes notice each other's starts and crashes, and at what traffic.
 
-    python bench/gossip.py --virtual            all tables, about twenty minutes
-    python bench/gossip.py --virtual --quick    the same on fewer members and fewer seeds
+    python -m bench.gossip [--nodes N] [--profiles lan,local] [--kills N] [--page FILE]
 
-The real protocol and the real packets run on a simulated network with latencies of 0.2 to 1 ms.
-Times are simulated too, so every machine gives the same results. There are three tables:
+The script starts the nodes on this machine in a temporary folder, stops them again, and prints
+Markdown. The times come from the nodes' logs. A start counts from the start of the process, and a
+crash or a stop from the signal.
 
-1. Crashes, for clusters of several sizes: the time until the first suspicion, until the first
-   member declares the node dead, and until all have. Also the traffic while nothing happens, in
-   bytes including IP and UDP headers.
-2. Slow members, as in the Lifeguard paper: some members are paused, or get their messages late,
-   again and again. The table counts how often a live member is declared dead. "slow" counts slow
-   members, and "healthy" counts healthy ones. "h.at h." counts healthy ones that were declared dead
-   by healthy ones. For comparison, it also shows plain SWIM with this store's suspicion multiplier,
-   and with the paper's (5).
-3. Both measurements for several suspicion multipliers (the paper's alpha).
+The traffic is measured while nothing happens, with the nodes' own counters. It includes 28 bytes of
+IP and UDP headers for each packet. It does not include TCP, over which members compare their lists
+from time to time.
 """
 
 from __future__ import annotations
 
 import argparse
+import re
+import signal
 import statistics
+import subprocess
 import sys
-from collections.abc import Sequence
+import tempfile
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 
-import attrs
+from bench.harness.nodes import TWISTD, Process, free_port, machine, stop_all
+from bench.harness.report import publish
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from dynamo.kernel.gossip.swim.settings import LAN, PROFILES, GossipSettings
-from tests.support.swim_network import SwimNetwork
-
-PLAIN = attrs.evolve(LAN, lifeguard=False)
-PLAIN_5 = attrs.evolve(LAN, lifeguard=False, suspicion_multiplier=5.0)
-CYCLE_SECONDS = 60.0
-RUN_SECONDS = 0.064
-
-
-def grown(seed: int, count: int, settings: GossipSettings) -> tuple[SwimNetwork, list[str]]:
-    """Return a running cluster of `count` members that all know each other."""
-    net = SwimNetwork(seed, settings, check=False)
-    return net, net.grow_hosts(count, 1)
+UDP_HEADER_BYTES = 28
+PATIENCE_S = 60.0
+LINE = re.compile(r"^(\S+Z) \w+ +(\S+) (\w+): (.*)$")
+EVENTS = frozenset(("joined", "returned", "replaced", "suspected", "cleared", "failed", "left"))
+MARKS = {
+    "kill, all know": {"lan": 4.0, "local": 1.5},
+    "start, all know": {"lan": 0.44, "local": 0.44},
+    "leave, all know": {"lan": 0.69, "local": 0.69},
+    "packets": {"lan": 2.0},
+    "bytes": {"lan": 270.0},
+}
 
 
-def spread_of(values: Sequence[float]) -> str:
-    """Return the median and the 95th percentile, as table cells."""
-    ordered = sorted(values)
-    high = ordered[min(len(ordered) - 1, int(0.95 * len(ordered)))]
-    return f"{statistics.median(ordered):6.2f} {high:6.2f}"
+@dataclass
+class Node:
+    """A node of the cluster, with its process and the events in its log."""
+
+    name: str
+    folder: Path
+    api: int
+    conf: Path
+    process: Process | None = None
+    began: float = 0.0
+    events: list[tuple[float, str, str]] = field(default_factory=list)
+    _read: int = 0
+
+    def start(self) -> None:
+        self.began = time.time()
+        command = [*TWISTD, "-n", "--pidfile=", "dynamo", "--conf", str(self.conf)]
+        self.process = Process(self.name, command, self.api, self.folder)
+
+    def kill(self) -> float:
+        """Kill the node with SIGKILL. Return the time of the signal."""
+        at = time.time()
+        assert self.process is not None
+        self.process._popen.send_signal(signal.SIGKILL)
+        self.process._popen.wait()
+        self.process = None
+        return at
+
+    def seen(self) -> list[tuple[float, str, str]]:
+        """Return all membership events in the node's log, as time, event and member."""
+        text = (self.folder / f"{self.name}.log").read_text("utf-8", "replace")
+        end = text.rfind("\n") + 1
+        for line in text[self._read : end].splitlines():
+            found = LINE.match(line)
+            if found and found[3] in EVENTS:
+                at = datetime.fromisoformat(found[1].replace("Z", "+00:00")).timestamp()
+                self.events.append((at, found[3], found[2]))
+        self._read = end
+        return self.events
 
 
-@attrs.frozen
-class Crashes:
-    """The results of a number of crashes, as the columns of the first table."""
+class Cluster:
+    """A cluster of `count` nodes with one gossip profile. The node n1 is the seed of all others."""
 
-    kills: int
-    suspected: str
-    first: str
-    everywhere: str
-    packets: float
-    bytes: float
+    def __init__(self, folder: Path, count: int, profile: str) -> None:
+        ports = [(free_port(), free_port()) for _ in range(count)]
+        self.nodes = []
+        for number, (api, cluster) in enumerate(ports, 1):
+            conf = folder / f"n{number}.yaml"
+            conf.write_text(
+                f"node: {{name: n{number}, data_dir: n{number}, zone: z{number}}}\n"
+                f"listen: {{api: 127.0.0.1:{api}, cluster: 127.0.0.1:{cluster}}}\n"
+                f"cluster: {{name: bench, seeds: [127.0.0.1:{ports[0][1]}], partitions: 64}}\n"
+                f"gossip: {{profile: {profile}}}\n"
+            )
+            self.nodes.append(Node(f"n{number}", folder, api, conf))
 
-    def line(self, profile: str, count: int) -> str:
-        """Return the table row."""
-        return (
-            f"{profile:>6} {count:6d} {self.kills:6d}   {self.suspected}   {self.first}   "
-            f"{self.everywhere}   {self.packets:8.2f} {self.bytes:8.0f}"
-        )
+    @property
+    def up(self) -> list[Node]:
+        return [node for node in self.nodes if node.process is not None]
 
+    def wait(
+        self, observers: Iterable[Node], events: Sequence[str], name: str, since: float
+    ) -> list[float]:
+        """Wait until all observers have logged one of these events about the member `name`.
 
-def crashes(settings: GossipSettings, count: int, kills: int, per_cluster: int) -> Crashes:
-    """Kill members of clusters of `count`, a few in each, one after another."""
-    suspected, first, everywhere = [], [], []
-    packets = size = 0.0
-    for seed in range(kills // per_cluster):
-        net, names = grown(seed, count, settings)
-        if seed == 0:
-            net.reset_counts()
-            net.run(10 * settings.probe_interval)
-            seconds = 10 * settings.probe_interval * count
-            packets, size = sum(net.packets.values()) / seconds, sum(net.bytes.values()) / seconds
-        for victim in net.rng.sample(names, per_cluster):
-            net.run(settings.probe_interval * net.rng.random())
-            start = net.now
-            net.kill(victim)
-            left = {node.name for node in net.up}
-            mark = len(net.seen)
+        Return how many seconds after `since` each of them did, in rising order.
+        """
+        left, found = {node.name: node for node in observers}, []
+        deadline = time.monotonic() + PATIENCE_S
+        while left:
+            for node in list(left.values()):
+                at = [t for t, event, who in node.seen() if who == name and event in events]
+                if at and at[-1] >= since - 0.001:
+                    found.append(min(t for t in at if t >= since - 0.001) - since)
+                    del left[node.name]
+            if time.monotonic() > deadline:
+                raise SystemExit(f"{', '.join(left)} did not see {name} {events}")
+            time.sleep(0.02)
+        return sorted(found)
 
-            def done(net: SwimNetwork = net, victim: str = victim, left: set[str] = left) -> bool:
-                if net.seen and net.seen[-1].name == victim and net.seen[-1].event == "failed":
-                    left.discard(net.seen[-1].observer)
-                return not left
-
-            assert net.run_until(start + 300, done)
-            events = [s for s in net.seen[mark:] if s.name == victim]
-            suspected.append(next(s.at for s in events if s.event == "suspected") - start)
-            first.append(next(s.at for s in events if s.event == "failed") - start)
-            everywhere.append(net.now - start)
-            net.run(5 * settings.gossip_interval)
-    return Crashes(
-        len(first), spread_of(suspected), spread_of(first), spread_of(everywhere), packets, size
-    )
-
-
-Counts = tuple[int, int, int]
+    def counters(self) -> dict[str, tuple[float, float]]:
+        """Return how many UDP packets and bytes each node has sent."""
+        found = {}
+        for node in self.up:
+            assert node.process is not None
+            text = node.process.ask("GET", "/metrics")[1].decode()
+            packets = re.findall(
+                r'^dynamo_gossip_packets_total\{direction="out".*\} (\S+)', text, re.M
+            )
+            size = re.findall(r'^dynamo_gossip_bytes_total\{direction="out"\} (\S+)', text, re.M)
+            found[node.name] = (sum(map(float, packets)), sum(map(float, size)))
+        return found
 
 
-def stalls(settings: GossipSettings, count: int, slow: int, pause: float, *, clock: bool) -> Counts:
-    """Count how often live members are declared dead while `slow` of them stop again and again.
+@dataclass
+class Figures:
+    """The results for one profile."""
 
-    With `clock`, a stopped member still notices that time passes, but gets its messages late. The
-    result has the counts for slow members, for healthy ones, and for healthy ones by healthy ones.
-    """
-    net, names = grown(slow, count, settings)
-    ill = set(names[:slow])
-    start = net.now
-    while net.now < start + CYCLE_SECONDS:
-        for name in names[:slow]:
-            (net.hold if clock else net.pause)(name, pause)
-        net.run(pause + RUN_SECONDS)
-    failed = net.events("failed")
-    healthy = [s for s in failed if s.name not in ill]
-    return len(failed) - len(healthy), len(healthy), sum(s.observer not in ill for s in healthy)
+    profile: str
 
+    times: dict[str, list[float]] = field(default_factory=dict)
+    """Seconds of each measurement, by its name."""
 
-def table_of_crashes(quick: bool) -> None:
-    """Print the first table."""
-    print("\n1. Crashes: seconds to first suspicion, first verdict, verdict at all members")
-    print("              n  kills     suspected   first verdict          at all   per member, s")
-    print("                        median  95 %    median  95 %    median  95 %   packets   bytes")
-    plan = [(10, 60, 2), (15, 100, 2), (100, 40, 4), (1000, 10, 10)]
-    for profile in ("lan", "local"):
-        for count, kills, per_cluster in plan[: 2 if quick else 4]:
-            found = crashes(PROFILES[profile], count, kills, per_cluster)
-            print(found.line(profile, count), flush=True)
-    if not quick:
-        print(crashes(PROFILES["wan"], 100, 20, 4).line("wan", 100), flush=True)
+    packets: list[float] = field(default_factory=list)
+    """Packets a second that each node sends at rest."""
+
+    bytes: list[float] = field(default_factory=list)
+    """Bytes a second that each node sends at rest."""
+
+    cpu: float = 0.0
+    """Mean CPU use of a node at rest (1: a whole core)."""
+
+    victims: set[str] = field(default_factory=set)
+    """Nodes that were killed."""
+
+    false: list[str] = field(default_factory=list)
+    """Events in which a node was suspected or declared dead although it never was."""
+
+    def add(self, what: str, seconds: float) -> None:
+        self.times.setdefault(what, []).append(seconds)
 
 
-def table_of_stalls(quick: bool) -> None:
-    """Print the second table."""
-    plans = [
-        (32 if quick else 128, (1, 4) if quick else (1, 2, 4, 8, 16, 32), (2.048, 8.192), True),
-        (16, (3, 4), (2.048, 8.192), False),
+def join(cluster: Cluster, figures: Figures) -> None:
+    """Start all nodes. Start the last one three times, and stop it in between."""
+    first, *middle, last = cluster.nodes
+    first.start()
+    assert first.process is not None
+    first.process.wait("/readyz", [200])
+    for node in middle:
+        node.start()
+        cluster.wait([first], ("joined",), node.name, node.began)
+    for node in middle:
+        assert node.process is not None
+        node.process.wait("/readyz", [200])
+    time.sleep(5)
+    for turn in range(3):
+        last.start()
+        assert last.process is not None
+        events = ("joined", "returned", "replaced")
+        seen = cluster.wait([first, *middle], events, last.name, last.began)
+        figures.add("start, all know", seen[-1])
+        figures.add("start, first to all", seen[-1] - seen[0])
+        last.process.wait("/readyz", [200])
+        time.sleep(4)
+        if turn < 2:
+            leave(cluster, last, figures)
+            time.sleep(2)
+
+
+def leave(cluster: Cluster, node: Node, figures: Figures) -> None:
+    """Stop a node with SIGTERM, and measure until all others know that it has left."""
+    assert node.process is not None
+    at = time.time()
+    node.process._popen.send_signal(signal.SIGTERM)
+    others = [other for other in cluster.up if other is not node]
+    figures.add("leave, all know", cluster.wait(others, ("left",), node.name, at)[-1])
+    node.process._popen.wait()
+    node.process = None
+
+
+def rest(cluster: Cluster, figures: Figures, seconds: float) -> None:
+    """Measure traffic, CPU and memory while nothing happens."""
+    time.sleep(8)
+    processes = [node.process for node in cluster.up if node.process is not None]
+    cpu, began, before = [p.cpu() for p in processes], time.monotonic(), cluster.counters()
+    time.sleep(seconds)
+    after, took = cluster.counters(), time.monotonic() - began
+    used = [p.cpu() - was for p, was in zip(processes, cpu, strict=True)]
+    figures.cpu = sum(used) / took / len(used)
+    for name, (packets, size) in before.items():
+        sent = after[name][0] - packets
+        figures.packets.append(sent / took)
+        figures.bytes.append((after[name][1] - size + UDP_HEADER_BYTES * sent) / took)
+
+
+def kills(cluster: Cluster, figures: Figures, count: int) -> None:
+    """Kill `count` nodes one after another, and restart each with the same name and port."""
+    for turn in range(count):
+        victim = cluster.nodes[1 + turn % (len(cluster.nodes) - 1)]
+        figures.victims.add(victim.name)
+        at = victim.kill()
+        others = cluster.up
+        seen = cluster.wait(others, ("failed",), victim.name, at)
+        suspected = [
+            t - at
+            for node in others
+            for t, event, who in node.events
+            if event == "suspected" and who == victim.name and t >= at
+        ]
+        if suspected:
+            figures.add("kill, first suspects", min(suspected))
+        figures.add("kill, all know", seen[-1])
+        time.sleep(2)
+        victim.start()
+        assert victim.process is not None
+        back = cluster.wait(others, ("returned",), victim.name, victim.began)
+        figures.add("restart, all know", back[-1])
+        figures.add("restart, first to all", back[-1] - back[0])
+        victim.process.wait("/readyz", [200])
+        time.sleep(3)
+
+
+def measure(profile: str, count: int, runs: int, seconds: float) -> Figures:
+    """Run all measurements for one profile."""
+    say(f"{count} nodes with profile {profile}")
+    figures = Figures(profile)
+    with tempfile.TemporaryDirectory(prefix="gossip-") as folder:
+        cluster = Cluster(Path(folder), count, profile)
+        try:
+            join(cluster, figures)
+            say(f"  {seconds:g} s at rest")
+            rest(cluster, figures, seconds)
+            say(f"  {runs} times kill -9")
+            kills(cluster, figures, runs)
+            leave(cluster, cluster.nodes[-2], figures)
+            figures.false = [
+                f"{event} {who} at {node.name}"
+                for node in cluster.nodes
+                for _, event, who in node.seen()
+                if event in ("suspected", "failed") and who not in figures.victims
+            ]
+        finally:
+            stop_all([node.process for node in cluster.up if node.process is not None])
+    return figures
+
+
+# Output.
+
+
+def say(text: str) -> None:
+    """Print progress to stderr, because the result goes to stdout."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def three(values: Sequence[float], digits: int = 2) -> str:
+    """Return the lowest value, the median and the highest value, as a table cell."""
+    if not values:
+        return ""
+    shown = (min(values), statistics.median(values), max(values))
+    return " / ".join(f"{value:.{digits}f}" for value in shown)
+
+
+def mark(what: str, profile: str, value: float) -> str:
+    limit = MARKS.get(what, {}).get(profile)
+    if limit is None:
+        return ""
+    return f" (≤ {limit:g}: {'ok' if value <= limit else 'MISSED'})"
+
+
+def table(all_figures: Sequence[Figures], count: int) -> str:
+    """Return a table with the results of all profiles side by side."""
+    about = machine()
+    rows = [
+        f"{count} nodes on {about['cores']} cores ({about['cpu']}), Python {about['python']}. "
+        "Seconds, least / median / most; marks hold for medians.",
+        "",
+        "| | " + " | ".join(f.profile for f in all_figures) + " |",
+        "| --- |" + " ---: |" * len(all_figures),
     ]
-    for count, numbers, pauses, clock in plans:
-        what = "messages held for D s" if clock else "stopped for D s"
-        print(f"\n2. {count} members, C of them {what}, then running for {RUN_SECONDS} s,")
-        print(f"   in cycles for {CYCLE_SECONDS:.0f} s: failure events about live members")
-        print("               plain SWIM, 1.6           plain SWIM, 5          with Lifeguard, 1.6")
-        print(
-            "   C      D    slow healthy h.at h.     slow healthy h.at h.     slow healthy h.at h."
-        )
-        for pause in pauses:
-            for slow in numbers:
-                cells = [stalls(s, count, slow, pause, clock=clock) for s in (PLAIN, PLAIN_5, LAN)]
-                line = "  ".join(f"{a:7d} {b:7d} {c:7d}" for a, b, c in cells)
-                print(f"{slow:4d} {pause:6.3f} {line}", flush=True)
-
-
-def table_of_multipliers(quick: bool) -> None:
-    """Print the third table."""
-    count = 32 if quick else 128
-    slow = count // 16
-    print(
-        f"\n3. {count} members by suspicion multiplier; beside it messages held: C {slow}, D 8.192"
-    )
-    print("  mult   verdict at all: median   95 %     slow healthy h.at h.")
-    for multiplier in (1.0, 1.6, 2.0, 3.0, 4.0, 5.0):
-        settings = attrs.evolve(LAN, suspicion_multiplier=multiplier)
-        median, high = crashes(settings, count, 20, 4).everywhere.split()
-        a, b, c = stalls(settings, count, slow, 8.192, clock=True)
-        print(f"{multiplier:6.1f}   {median:>22} {high:>6}   {a:6d} {b:7d} {c:7d}", flush=True)
+    for what in all_figures[0].times:
+        cells = [
+            three(f.times[what]) + mark(what, f.profile, statistics.median(f.times[what]))
+            for f in all_figures
+        ]
+        rows.append(f"| {what} | " + " | ".join(cells) + " |")
+    for what, digits in (("packets", 1), ("bytes", 0)):
+        cells = []
+        for f in all_figures:
+            values = f.packets if what == "packets" else f.bytes
+            cells.append(three(values, digits) + mark(what, f.profile, statistics.median(values)))
+        rows.append(f"| UDP at rest, {what}/s sent per member | " + " | ".join(cells) + " |")
+    cells = [f"{f.cpu:.2%}" for f in all_figures]
+    rows.append("| CPU per member at rest | " + " | ".join(cells) + " |")
+    cells = [", ".join(f.false) or "none" for f in all_figures]
+    rows.append("| suspected or failed without cause | " + " | ".join(cells) + " |")
+    return "\n".join(rows)
 
 
 def main() -> None:
-    """Print the tables that the command line asks for."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--virtual", action="store_true", help="on the simulated network")
-    parser.add_argument("--quick", action="store_true", help="fewer members and fewer runs")
-    parser.add_argument("--table", type=int, choices=(1, 2, 3), help="only this one")
-    chosen = parser.parse_args()
-    if not chosen.virtual:
-        parser.error("give --virtual; for real nodes, use bench/gossip_real.py")
-    tables = {1: table_of_crashes, 2: table_of_stalls, 3: table_of_multipliers}
-    for number, table in tables.items():
-        if chosen.table in (None, number):
-            table(chosen.quick)
+    parser.add_argument("--nodes", type=int, default=15)
+    parser.add_argument("--profiles", default="lan,local")
+    parser.add_argument("--kills", type=int, default=5)
+    parser.add_argument("--rest", type=float, default=30.0)
+    parser.add_argument("--page", type=Path)
+    args = parser.parse_args()
+    try:
+        figures = [
+            measure(profile, args.nodes, args.kills, args.rest)
+            for profile in args.profiles.split(",")
+        ]
+    except subprocess.TimeoutExpired as error:
+        raise SystemExit(str(error)) from None
+    publish(table(figures, args.nodes), args.page, "gossip")
 
 
 if __name__ == "__main__":

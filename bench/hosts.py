@@ -1,8 +1,8 @@
 """Measures in the simulator a cluster whose hosts have many processes.
 
-    python bench/hosts.py                              10 hosts with 16 processes each
-    python bench/hosts.py --hosts 3 --processes 2      other sizes
-    python bench/hosts.py --only gossip                or `files`
+    python -m bench.hosts                              10 hosts with 16 processes each
+    python -m bench.hosts --hosts 3 --processes 2      other sizes
+    python -m bench.hosts --only gossip                or `files`
 
 `gossip` runs the membership protocol alone, beside the same hosts with one process each. It counts
 datagrams and full exchanges at rest, and kills hosts and processes. `files` runs whole nodes. They
@@ -14,11 +14,7 @@ from __future__ import annotations
 
 import argparse
 import statistics
-import sys
 from collections import Counter
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.many import share_rings
 from dynamo.kernel.hosts import by_host, host_of, hosts_of

@@ -1,7 +1,7 @@
 """Measures what a PUT and a GET cost on three nodes on this machine.
 
-    python bench/load.py [--quick] [--seconds S] [--json FILE] [--page FILE]
-    python bench/load.py --objects N,N,... [--memory MIB] [--reads N] [--seconds S] [--page FILE]
+    python -m bench.load [--quick] [--seconds S] [--json FILE] [--page FILE]
+    python -m bench.load --objects N,N,... [--memory MIB] [--reads N] [--seconds S] [--page FILE]
 
 The script starts the nodes in a temporary folder, stops them again, and prints Markdown. With
 `--objects` it measures how a store does as it fills with small files (`bench/small_files.py`).
@@ -9,7 +9,7 @@ docs/BENCHMARKS.md explains the numbers.
 
 CPU is the user and system time of all nodes together, divided by the number of answered requests.
 To compare machines, it is also given in units. A unit is the CPU time that a minimal Klein server
-(`bench/unit.py`) uses for one request in the same run.
+(`bench/harness/unit.py`) uses for one request in the same run.
 """
 
 from __future__ import annotations
@@ -29,11 +29,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench import large, small_files
-from bench.clients import Result, Spec
-from bench.nodes import (
+from bench import small_files
+from bench.harness import large
+from bench.harness.clients import Result, Spec
+from bench.harness.nodes import (
     ROOT,
     Process,
     busy_seconds,
@@ -43,7 +42,7 @@ from bench.nodes import (
     start_unit,
     stop_all,
 )
-from bench.report import publish
+from bench.harness.report import publish
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 OBJECTS = "/v1/buckets/bench/objects/"
@@ -98,7 +97,11 @@ def load(spec: Spec, measured: Sequence[Process], *, name: str = "", count: bool
     say(f"{name} {size_text(spec.size)}, {spec.clients} clients")
     counted, busy, began = counts(), busy_seconds(), time.monotonic()
     cpu, own = sum(p.cpu() for p in measured), os.times()
-    command = [sys.executable, str(ROOT / "bench" / "clients.py"), json.dumps(asdict(spec))]
+    command = [
+        sys.executable,
+        str(ROOT / "bench" / "harness" / "clients.py"),
+        json.dumps(asdict(spec)),
+    ]
     limit = 120 + (6 * 3600 if spec.requests else spec.seconds)
     ran = subprocess.run(command, stdout=subprocess.PIPE, timeout=limit, check=True)
     result = Result(**json.loads(ran.stdout))

@@ -1,8 +1,8 @@
 """Measures in the simulator what it costs when a node joins a large cluster.
 
-    python bench/many.py                                10, 30 and 100 members
-    python bench/many.py --members 100 --members 1000   other sizes
-    python bench/many.py --cpu 600                      give up after so many seconds of CPU time
+    python -m bench.many                                10, 30 and 100 members
+    python -m bench.many --members 100 --members 1000   other sizes
+    python -m bench.many --cpu 600                      give up after so many seconds of CPU time
 
 The simulated nodes run the same code as real ones. They form a cluster with one bucket and a few
 objects, and then another node joins. In a cluster of more than --founded members, the members start
@@ -33,10 +33,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 import attrs
 import msgspec

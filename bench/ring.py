@@ -3,20 +3,16 @@
 The last table compares it with the three strategies of Dynamo §6.2 (figure 8), with 30 nodes, N=3
 and metadata of the same size.
 
-    python bench/ring.py [--quick]
+    python -m bench.ring [--quick]
 """
 
 from __future__ import annotations
 
 import argparse
 import random
-import sys
 import time
 from bisect import bisect_right
 from collections.abc import Callable
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from dynamo.kernel.ring.ring import Ring, RingMember
 

@@ -1,6 +1,6 @@
 """Compares the cost of a PUT and a GET through S3 with that through `/v1`, in the same bucket.
 
-    python bench/s3.py [--rounds 5] [--seconds 5]
+    python -m bench.s3 [--rounds 5] [--seconds 5]
 
 Three nodes serve both APIs and check the signature of every request (`access: keys`). Each round
 measures both APIs, in turn, with objects of 4 KiB. The cost is the CPU time of all nodes for each
@@ -19,11 +19,9 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.clients import Spec
+from bench.harness.clients import Spec
+from bench.harness.nodes import Process, free_port, start_nodes, stop_all
 from bench.load import KIB, load, say
-from bench.nodes import Process, free_port, start_nodes, stop_all
 
 BUCKET = "bench"
 CLIENTS = 32

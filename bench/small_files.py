@@ -5,7 +5,7 @@ their disks to a number of reads a second, as a hard disk has.
 
 For each number of objects the nodes are filled, killed, and started again without anything in
 memory. Clients put only the last objects of each step. Others are written into the stores directly
-(`bench/direct_fill.py`).
+(`bench/harness/direct_fill.py`).
 
 Then clients read as many objects as fit into the memory of all nodes, each once. After that they
 read random objects and a few frequent ones in short turns, so that both meet the same speed of the
@@ -23,10 +23,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from bench.clients import Result, Spec
-from bench.direct_fill import fill_all
-from bench.limits import Limits
-from bench.nodes import Process, start_nodes, stop_all
+from bench.harness.clients import Result, Spec
+from bench.harness.direct_fill import fill_all
+from bench.harness.limits import Limits
+from bench.harness.nodes import Process, start_nodes, stop_all
 
 OBJECTS = "/v1/buckets/bench/objects"
 CLIENTS = 32

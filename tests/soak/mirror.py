@@ -1,6 +1,6 @@
 """Measures whether a second cluster is equal to the first after writes during which nodes die.
 
-    python bench/mirror.py [--writes 10000] [--store URL]
+    python -m tests.soak.mirror [--writes 10000] [--store URL]
 
 Clients write and delete through S3 while the nodes of the first cluster are killed in turn. The
 time counts from the last write until the other side lists the same files with the same ETags. Then
@@ -21,10 +21,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from bench.events import CATCH_UP_S, list_files, require, time_until, write_under_kills
-from bench.nodes import Process, free_port, start_nodes, stop_all
+from bench.harness.nodes import Process, free_port, start_nodes, stop_all
 
 BUCKET = "mirrored"
 

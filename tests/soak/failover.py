@@ -1,6 +1,6 @@
 """Measures what clients notice when two of five nodes are killed and started again.
 
-    python bench/failover.py [--seconds 10] [--page docs/BENCHMARKS.md]
+    python -m tests.soak.failover [--seconds 10] [--page docs/BENCHMARKS.md]
 
 Eight clients store objects of 4 KiB and eight clients read them (N=3, R=2, W=2, profile lan). They
 only talk to the three nodes that stay. First all five nodes run. Then, under the same load, one
@@ -24,18 +24,16 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.clients import Spec
-from bench.nodes import Process, start_nodes, stop_all
-from bench.report import publish
+from bench.harness.clients import Spec
+from bench.harness.nodes import Process, start_nodes, stop_all
+from bench.harness.report import publish
 
 CLIENTS = 8
 SIZE = 4096
 SAMPLE = 200
 HANDOFF_S = 300.0
 PATH = "/v1/buckets/failover/objects/"
-CLIENTS_FILE = Path(__file__).resolve().parent / "clients.py"
+CLIENTS_FILE = Path(__file__).resolve().parents[2] / "bench" / "harness" / "clients.py"
 
 
 def start_load(nodes: Sequence[Process], method: str, seconds: float, **more: Any) -> Any:

@@ -1,6 +1,6 @@
 """Measures how a cluster grows and shrinks while clients keep it as busy as they can.
 
-    python bench/grow.py [--objects 20000] [--clients 16] [--page PAGE]
+    python -m tests.soak.grow [--objects 20000] [--clients 16] [--page PAGE]
 
 Three nodes on loopback hold objects of 4 KiB in a strict bucket. Clients store new objects, each
 the next one as soon as the last is answered. Meanwhile a fourth node joins, and then one of the
@@ -23,13 +23,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.changes import Cluster, Stuck
-from bench.clients import body_of, filler
-from bench.nodes import stop_all
-from bench.report import publish
-from bench.strict import GROUP, Client, Found, Load
+from bench.harness.clients import body_of, filler
+from bench.harness.nodes import stop_all
+from bench.harness.report import publish
+from tests.soak.changes import Cluster, Stuck
+from tests.soak.harness.strict import GROUP, Client, Found, Load
 
 SIZE = 4096
 SECONDS_MAX = 90.0

@@ -1,6 +1,6 @@
 """Measures how three real nodes recover from a lost disk, missed writes and damaged files.
 
-    python bench/repair.py [lost] [diverged] [flips] [deletes] [--objects 100000] [--page PAGE]
+    python -m tests.soak.repair [lost] [diverged] [flips] [deletes] [--objects 100000] [--page PAGE]
 
 There are four parts. Without a name, all of them run:
 
@@ -31,12 +31,10 @@ from typing import Any
 
 import lmdb
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.clients import Spec, body_of, filler
-from bench.failover import CLIENTS_FILE, result
-from bench.nodes import Process, metric, start_nodes, stop_all
-from bench.report import publish
+from bench.harness.clients import Spec, body_of, filler
+from bench.harness.nodes import Process, metric, start_nodes, stop_all
+from bench.harness.report import publish
+from tests.soak.failover import CLIENTS_FILE, result
 
 N = 3
 CLIENTS = 8

@@ -1,6 +1,6 @@
 """A minimal Klein server, whose CPU time per request is the unit in `bench/load.py`.
 
-    python bench/unit.py PORT
+    python -m bench.harness.unit PORT
 
 Its only route reads the request's body and returns 4 KiB. Like a node, it writes no access log.
 """

@@ -1,6 +1,6 @@
 """A receiver of webhooks that remembers the last state of each file.
 
-    python bench/receiver.py PORT
+    python -m bench.harness.receiver PORT
 
 It refuses every third request to `/flaky`, and only counts those to `/`. A GET returns the ETags of
 the files that are there by key, and the counts.

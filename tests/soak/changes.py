@@ -1,10 +1,10 @@
 """Measures what a change of the ring costs, and checks that no data is lost.
 
-    python bench/changes.py [join] [leave] [remove] [replace] [--objects 200000] [--page PAGE]
+    python -m tests.soak.changes [join] [leave] [remove] [replace] [--objects 200000] [--page PAGE]
 
 The cluster has three real nodes on this machine, and a strict bucket with objects of 1 KiB and a
 few of 5 MiB. 16 clients read, write, delete and list them all the time, and check every answer
-(`bench/strict.py`). Meanwhile the ring changes, one change after the other:
+(`tests/soak/harness/strict.py`). Meanwhile the ring changes, one change after the other:
 
 - join: two more nodes are started at the same time;
 - leave: a node is asked to leave, and is stopped when it has left;
@@ -28,11 +28,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.nodes import Process, free_port, launch, metric, stop_all
-from bench.report import publish
-from bench.strict import BUCKET, LARGE, Found, Load
+from bench.harness.nodes import Process, free_port, launch, metric, stop_all
+from bench.harness.report import publish
+from tests.soak.harness.strict import BUCKET, LARGE, Found, Load
 
 N = 3
 MORE = "gossip: {profile: local}\nrepair: {interval: 30.0}\n"

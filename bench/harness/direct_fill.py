@@ -3,10 +3,10 @@
 To put a million objects through three nodes takes the better part of an hour. Writing the same
 records into their stores takes some minutes.
 
-    python bench/direct_fill.py STORE PREFIX CLIENTS EACH SIZE MILLISECONDS
+    python -m bench.harness.direct_fill STORE PREFIX CLIENTS EACH SIZE MILLISECONDS
 
 The store must have an object already. The new ones get the same bucket and the same actor, and the
-names and bytes that `bench/clients.py` expects of objects that its clients have put. Their time
+names and bytes that `bench/harness/clients.py` expects of objects that its clients have put. Their time
 stamps begin so many milliseconds after 1970.
 """
 
@@ -19,11 +19,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 from twisted.internet.defer import Deferred
 
-from bench.clients import body_of, filler
+from bench.harness.clients import body_of, filler
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.repair.packing import Packing

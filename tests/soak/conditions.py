@@ -1,6 +1,6 @@
 """Checks conditional writes on real nodes that are killed, and measures what they cost.
 
-    python bench/conditions.py [--seconds 60] [--versioning]
+    python -m tests.soak.conditions [--seconds 60] [--versioning]
 
 Three nodes serve S3. The run has four parts:
 
@@ -34,11 +34,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.clients import Spec
+from bench.harness.clients import Spec
+from bench.harness.nodes import Process, free_port, start_nodes, stop_all
 from bench.load import KIB, load, say
-from bench.nodes import Process, free_port, start_nodes, stop_all
 
 BUCKET = "/bench"
 ABSENT = {"If-None-Match": "*"}

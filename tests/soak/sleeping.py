@@ -1,6 +1,6 @@
 """Freezes, kills and cuts off real nodes, and checks that every request takes effect once.
 
-    python bench/sleeping.py [--seconds 300] [--nodes 4] [--ring] [--seed 1] [--folder FOLDER]
+    python -m tests.soak.sleeping [--seconds 300] [--nodes 4] [--ring] [--seed 1] [--folder FOLDER]
 
 A few clients store, delete, read and list the same few files through all nodes, over `/v1`, the
 form API and S3. They often give up early and go on through another node, and repeat some requests
@@ -10,7 +10,7 @@ Meanwhile nodes stand still for up to 30 s, are killed, and have their connectio
 relay. With `--ring`, nodes also leave, and others join. In the end all faults are over, and every
 file is read and listed through every node.
 
-`bench/answers.py` has the rules by which each answer is judged. The exit status is 1 if an answer
+`tests/soak/harness/answers.py` has the rules by which each answer is judged. The exit status is 1 if an answer
 was wrong. Then the whole history of the file is printed too.
 """
 
@@ -30,11 +30,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
-from bench.answers import Answer, Http, Write, find_errors
-from bench.nodes import Process, free_port, launch, stop_all
-from bench.relay import Relay
+from bench.harness.nodes import Process, free_port, launch, stop_all
+from tests.soak.harness.answers import Answer, Http, Write, find_errors
+from tests.soak.harness.relay import Relay
 
 BUCKETS = {
     "kept": {"quorum": "strict"},

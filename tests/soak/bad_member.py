@@ -1,6 +1,6 @@
 """Measures how long changes of buckets and keys take while one of three members is bad.
 
-    python bench/bad_member.py [--faults dropped frozen] [--doctor] [--page docs/BENCHMARKS.md]
+    python -m tests.soak.bad_member [--faults dropped frozen] [--doctor] [--page docs/BENCHMARKS.md]
 
 It needs root and nftables, and runs in a network and mount namespace of its own. The nodes have the
 profile lan. Right after each fault begins, and again five seconds later, a bucket is made, changed
@@ -26,12 +26,10 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-
 import yaml
 
-from bench.nodes import Process, start_nodes, stop_all
-from bench.report import publish
+from bench.harness.nodes import Process, start_nodes, stop_all
+from bench.harness.report import publish
 
 LIMIT_S = 2.0
 LATER_S = 5.0

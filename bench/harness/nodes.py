@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
 TICK = os.sysconf("SC_CLK_TCK")
 PORTS = range(20000, 32000)
@@ -258,9 +258,9 @@ def launch(
 
 
 def start_unit(folder: Path) -> Process:
-    """Start the minimal Klein server (`bench/unit.py`)."""
+    """Start the minimal Klein server (`bench/harness/unit.py`)."""
     port = free_port()
-    command = [sys.executable, str(ROOT / "bench" / "unit.py"), str(port)]
+    command = [sys.executable, str(ROOT / "bench" / "harness" / "unit.py"), str(port)]
     unit = Process("unit", command, port, folder)
     unit.wait("/", [405])
     return unit

@@ -1,6 +1,6 @@
 """A load generator: clients that send requests over open connections.
 
-    python bench/clients.py SPEC        SPEC is a `Spec` in JSON; prints a `Result` in JSON
+    python -m bench.harness.clients SPEC        SPEC is a `Spec` in JSON; prints a `Result` in JSON
 
 Each client sends a request, waits for the whole answer, and then sends the next. The bytes of an
 object follow from its key and its size. So a client can check the answer to a GET, and it does so
@@ -15,9 +15,6 @@ import json
 import random
 import sys
 from dataclasses import asdict, dataclass, field
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tests.support.signing import Signer
 

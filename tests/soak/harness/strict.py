@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from bench.clients import body_of, filler
+from bench.harness.clients import body_of, filler
 
 BUCKET = "/v1/buckets/changes"
 GROUP = 50

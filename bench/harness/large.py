@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from bench.nodes import Process
+from bench.harness.nodes import Process
 
 PATH = "/v1/buckets/bench/objects/large"
 BLOCK = 1 << 20
