@@ -7,13 +7,14 @@ LOWEST := .venv-lowest
 CLIENTS := .venv-clients
 STAMP := $(VENV)/.installed
 LIVE := tests/live tests/browser
+NAME = list
 SEEDS ?= 200
 START ?= 1
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Without compiled files, each node that a test starts compiles all its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench bench-against bench-bad-member bench-changes bench-conditions bench-cores bench-events bench-mirror bench-failover bench-flood bench-freeze bench-gossip bench-grow bench-many bench-repair bench-ring bench-s3 bench-sleeping clean constraints fuzz package
+.PHONY: help run test test-clients test-long check lint types unit offline live lowest pictures quick sim mutants bench soak clean constraints fuzz package
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -84,59 +85,27 @@ lowest: $(STAMP) ## all tests with the lowest version of every dependency that s
 test-clients: $(CLIENTS)/.installed ## real S3 clients against a cluster, over HTTP and TLS (ARGS="-k rclone")
 	$(CLIENTS)/bin/python -m pytest tests/clients --durations=10 $(ARGS)
 
-bench: $(STAMP) ## what a PUT and a GET cost (ARGS=--quick: in a minute)
-	@$(BIN)/python bench/load.py $(ARGS)
+bench: NAME = load
+bench: $(STAMP) ## a benchmark (NAME=load ARGS=--quick; NAME=list shows all)
+	$(call run-named,bench)
 
-bench-against: $(STAMP) ## what a PUT and a GET cost beside another commit, in one run (ARGS=COMMIT)
-	@$(BIN)/python bench/against.py $(ARGS)
+soak: $(STAMP) ## real nodes under faults, for minutes (NAME=sleeping; NAME=list shows all)
+	$(call run-named,tests/soak)
 
-bench-bad-member: $(STAMP) ## how long buckets and keys take to change beside a closed port, a full disk, a frozen node; needs root
-	@$(BIN)/python bench/bad_member.py $(ARGS)
+# Earlier releases had a target for each, such as bench-s3 and bench-bad-member.
+bench-%: $(STAMP)
+	@$(MAKE) --no-print-directory NAME=$(subst -,_,$*) \
+		$(if $(wildcard tests/soak/$(subst -,_,$*).py),soak,bench)
 
-bench-changes: $(STAMP) ## nodes join, leave, are removed and replaced under load that checks every answer
-	@$(BIN)/python bench/changes.py $(ARGS)
-
-bench-conditions: $(STAMP) ## conditional writes while nodes are killed, and their cost; three minutes
-	@$(BIN)/python bench/conditions.py $(ARGS)
-
-bench-cores: $(STAMP) ## a host with two processes beside a node with one; needs wrk (ARGS=--rest: eight at rest)
-	@$(BIN)/python bench/cores.py $(ARGS)
-
-bench-events: $(STAMP) ## what listeners cost a PUT, and a failing webhook while nodes are killed; three minutes
-	@$(BIN)/python bench/events.py $(ARGS)
-
-bench-mirror: $(STAMP) ## how soon a second cluster is equal, while nodes are killed
-	@$(BIN)/python bench/mirror.py $(ARGS)
-
-bench-failover: $(STAMP) ## what killed nodes cost clients
-	@$(BIN)/python bench/failover.py $(ARGS)
-
-bench-flood: $(STAMP) ## what others notice of thousands of clients that hang on to a node
-	@$(BIN)/python bench/flood.py $(ARGS)
-
-bench-freeze: $(STAMP) ## how long clients wait while a node is frozen (ARGS="--seconds 60")
-	@$(BIN)/python bench/freeze.py $(ARGS)
-
-bench-gossip: $(STAMP) ## how fast fifteen nodes learn of a death, a join, a leave; four minutes
-	@$(BIN)/python bench/gossip_real.py $(ARGS)
-
-bench-grow: $(STAMP) ## a node joins and one leaves while clients write as fast as they can; five minutes
-	@$(BIN)/python bench/grow.py $(ARGS)
-
-bench-many: $(STAMP) ## what one more node costs a cluster of 10, 30, 100, in the simulator (ARGS="--members 300")
-	@$(BIN)/python bench/many.py $(ARGS)
-
-bench-repair: $(STAMP) ## a lost disk, diverged keys, flipped bytes, deletes, on three nodes; ten minutes
-	@$(BIN)/python bench/repair.py $(ARGS)
-
-bench-s3: $(STAMP) ## what a PUT and a GET cost through S3, beside the same through /v1; two minutes
-	@$(BIN)/python bench/s3.py $(ARGS)
-
-bench-sleeping: $(STAMP) ## nodes freeze, die and lose connections while clients check every answer (ARGS="--seconds 600")
-	@$(BIN)/python bench/sleeping.py $(ARGS)
-
-bench-ring: $(STAMP) ## how even the ring is and how much a join moves
-	@$(BIN)/python -m bench.ring
+# Run the module NAME of a folder, or list the modules with the first lines of their docstrings.
+define run-named
+	@if [ -f $(1)/$(NAME).py ]; then exec $(BIN)/python -m $(subst /,.,$(1)).$(NAME) $(ARGS); fi; \
+	echo "make $@ NAME=... takes one of these. ARGS=--help tells more."; \
+	for file in $(1)/[a-z]*.py; do \
+		printf '  %-12s %s\n' $$(basename $$file .py) "$$(sed -n '1s/"""//gp' $$file)"; \
+	done; \
+	[ "$(NAME)" = list ]
+endef
 
 pictures: $(STAMP) ## take the pictures of the console anew that the README shows; three minutes
 	@$(BIN)/python -m docs.pictures.take

@@ -1,242 +1,110 @@
 """Compares the cost of a PUT and a GET with that at another commit.
 
-    python -m bench.against COMMIT [--rounds 3] [--seconds 10] [--nodes 3 5]
-                                   [--conflicts siblings latest strict s3]
+Each round starts nodes of that commit and nodes of this tree, side by side. They get the same load
+of 4 KiB objects in turns of a second, which shows differences of a few percent. The load comes from
+32 clients that wait for each answer. With `--fixed-rate`, it also comes at half of the rate that
+these have reached at the commit, from clients that do not wait.
 
-Each round starts nodes of that commit and nodes of this tree, side by side. Then they get the same
-load of 4 KiB objects in turns of a second: the commit, this tree, this tree, the commit, and so on.
-The speed of a machine drifts by a quarter within minutes. Turns as short as these meet the same
-speed, so they show differences of a few percent. CPU time and units are as explained in
-`bench/load.py`.
-
-Each pair of turns gives a ratio. The table has the mean of these ratios over all rounds, and its
-standard error. The true ratio is most likely within twice that error.
-
-The clients are spread over all nodes. On three nodes, every node owns every object. On five, two of
-five requests reach a node that does not own the object and must pass the request on. `--conflicts`
-chooses the kinds of buckets: those that keep `siblings`, those that keep the `latest` version, and
-those that have `strict` quorums too. `s3` is such a bucket through S3, with signatures checked.
+On three nodes, every node owns every object. On five, two of five requests reach a node that does
+not. `--conflicts` chooses the kinds of buckets: those that keep `siblings`, those that keep the
+`latest` version, and those that have `strict` quorums too. `s3` is such a bucket through S3, with
+signatures checked.
 """
 
 from __future__ import annotations
 
 import argparse
-import io
-import json
-import math
-import os
-import signal
 import statistics
-import subprocess
-import sys
-import tarfile
-import tempfile
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from functools import partial
 from itertools import product
 from pathlib import Path
 
-from bench.harness.clients import Spec
-from bench.harness.nodes import ROOT, Process, free_port, start_nodes, stop_all
-from bench.load import KIB, load, say, unit_cost
-from bench.s3 import ADMIN, bearer, make_key
+from bench.harness.clusters import S3_PROPERTIES, exported, running_cluster
+from bench.harness.costs import RATE_SHARE, Cost, format_ratio, mean_us, take_turns
+from bench.harness.nodes import ROOT
+from bench.harness.report import format_table, make_parser, publish, say
 
-WARM_S = 3.0
-UNIT_S = 2.0
-TURN_S = 1.0
-CLIENTS = 32
-STRICT = {"conflicts": "latest", "quorum": "strict"}
+WARM_S, TURN_S = 3.0, 1.0
+HERE = "here"
 BUCKETS = {
     "siblings": {"conflicts": "siblings"},
     "latest": {"conflicts": "latest"},
-    "strict": STRICT,
-    "s3": STRICT,
+    "strict": S3_PROPERTIES,
+    "s3": S3_PROPERTIES,
 }
 """The properties of each kind of bucket."""
 
-
-@dataclass(frozen=True)
-class Case:
-    """A kind of load: a method, the number of nodes, and the bucket's rule for conflicts."""
-
-    nodes: int
-    conflicts: str
-    method: str
-
-
-@dataclass(frozen=True)
-class Cost:
-    """The cost of one turn."""
-
-    cpu_us: float
-    """CPU time of all nodes per request, in microseconds."""
-
-    p50_ms: float
-    """Median response time in milliseconds."""
-
-
-@dataclass
-class Side:
-    """A version of the code, with the costs of all its turns by case."""
-
-    name: str
-    tree: Path
-    costs: dict[Case, list[Cost]] = field(default_factory=dict)
-
-    def cpu_us(self, case: Case) -> float:
-        """Return the mean CPU time of a request, in microseconds."""
-        return statistics.fmean(cost.cpu_us for cost in self.costs[case])
-
-    def p50_ms(self, case: Case) -> float:
-        """Return the median over the turns of the median response time."""
-        return statistics.median(cost.p50_ms for cost in self.costs[case])
-
-
-class Cluster:
-    """Running nodes of one version, and the objects stored there by earlier turns."""
-
-    def __init__(self, side: Side, folder: Path, count: int, *, is_s3: bool) -> None:
-        self.side = side
-        folder.mkdir()
-        s3_ports = [free_port() for _ in range(count * is_s3)]
-        more = "access: keys\n" if is_s3 else ""
-        admin = {"Authorization": f"Bearer {ADMIN}"} if is_s3 else {}
-        self.nodes: list[Process] = start_nodes(folder, count, more, side.tree, s3_ports, admin)
-        self._ports = s3_ports or [node.port for node in self.nodes]
-        self._access_key: tuple[str, str] | None = None
-        self._stored: dict[str, list[tuple[str, int, int]]] = {}
-
-    def add_bucket(self, rule: str) -> None:
-        """Create a bucket that is named after its kind."""
-        self._access_key = make_key(self.nodes[0]) if rule == "s3" else None
-        properties = json.dumps(BUCKETS[rule]).encode()
-        headers = self._access_key and bearer(self._access_key)
-        status, told = self.nodes[0].ask("PUT", f"/v1/buckets/of-{rule}", properties, headers)
-        if status != 201:
-            raise SystemExit(f"{self.side.name} cannot create a bucket: {status} {told!r}")
-
-    def put(self, rule: str, seconds: float) -> Cost:
-        """Store new objects in a bucket for some seconds."""
-        stored = self._stored.setdefault(rule, [])
-        prefix = f"put{len(stored)}"
-        cost, each = self._load("PUT", rule, seconds, prefix)
-        stored.append((prefix, CLIENTS, each))
-        return cost
-
-    def get(self, rule: str, seconds: float) -> Cost:
-        """Read random objects of a bucket for some seconds."""
-        return self._load("GET", rule, seconds)[0]
-
-    def _load(self, method: str, rule: str, seconds: float, prefix: str = "") -> tuple[Cost, int]:
-        path = "/of-s3/" if rule == "s3" else f"/v1/buckets/of-{rule}/objects/"
-        stored = self._stored[rule] if not prefix else []
-        spec = Spec(self._ports, method, path, CLIENTS, 4 * KIB, seconds, prefix, stored)
-        spec.access_key = self._access_key
-        ran = load(spec, self.nodes, name=f"{self.side.name}: {method} {rule}", count=False)
-        return Cost(ran.cpu_us, ran.result.p50), ran.result.each
-
-
-def export(commit: str, folder: Path) -> Path:
-    """Write the files of a commit to `folder`. Return where they are."""
-    packed = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", commit], stdout=subprocess.PIPE, check=False
-    )
-    if packed.returncode:
-        raise SystemExit(f"git knows no commit {commit}.")
-    tree = folder / "tree"
-    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extractall(tree)
-    return tree
+Turns = dict[str, list[Cost]]
+"""The costs of a load, by the name of the tree."""
 
 
 def measure(
-    sides: Sequence[Side], folder: Path, seconds: float, count: int, rules: Sequence[str]
-) -> None:
-    """Run one round on `count` nodes of each side, with a bucket for each of the `rules`."""
-    clusters: list[Cluster] = []
-    try:
-        for side in sides:
-            clusters.append(Cluster(side, folder / f"{len(clusters)}", count, is_s3="s3" in rules))
-        for rule in rules:
-            for cluster in clusters:
-                cluster.add_bucket(rule)
-                cluster.put(rule, WARM_S)
-            for method, turn in (("PUT", Cluster.put), ("GET", Cluster.get)):
-                case = Case(count, rule, method)
-                for number in range(max(1, round(seconds / TURN_S))):
-                    for cluster in clusters if number % 2 == 0 else reversed(clusters):
-                        cost = turn(cluster, rule, TURN_S)
-                        cluster.side.costs.setdefault(case, []).append(cost)
-    finally:
-        for cluster in clusters:
-            stop_all(cluster.nodes)
+    trees: Mapping[str, Path], count: int, kind: str, arguments: argparse.Namespace
+) -> Iterator[tuple[str, Turns]]:
+    """Run one round with `count` nodes of each tree. Yield each load's name with its costs."""
+    is_s3, turns = kind == "s3", max(1, round(arguments.seconds / TURN_S))
+    with ExitStack() as stack:
+        workloads = {}
+        for name, tree in trees.items():
+            started = running_cluster(count, s3=is_s3, keys=is_s3, tls=arguments.tls, tree=tree)
+            cluster = stack.enter_context(started)
+            cluster.add_bucket("bench", BUCKETS[kind])
+            workloads[name] = cluster.workload("bench", is_s3=is_s3)
+            workloads[name].run("PUT", WARM_S)
+
+        def compare(method: str, rate: float = 0.0) -> Turns:
+            runs = {
+                name: partial(w.run, method, TURN_S, rate=rate) for name, w in workloads.items()
+            }
+            return take_turns(runs, turns)
+
+        for method in ("PUT", "GET"):
+            costs = compare(method)
+            yield f"{method}, 32 clients", costs
+            if arguments.fixed_rate:
+                reached = statistics.median(cost.result.rate for cost in costs[arguments.commit])
+                yield f"{method}, fixed rate", compare(method, reached * RATE_SHARE)
 
 
-def ratio(old: Side, new: Side, case: Case) -> tuple[float, float]:
-    """Return the mean ratio of the CPU times of all pairs of turns, and its standard error."""
-    pairs = zip(old.costs[case], new.costs[case], strict=True)
-    logs = [math.log(after.cpu_us / before.cpu_us) for before, after in pairs]
-    mean = math.exp(statistics.fmean(logs))
-    if len(logs) < 2:
-        return mean, math.nan
-    return mean, mean * statistics.stdev(logs) / math.sqrt(len(logs))
-
-
-def table(old: Side, new: Side, unit_us: float) -> str:
-    """Return a table with a row for each case. `unit_us` is the cost of a unit."""
-    rows = [
-        f"| 4 KiB, {CLIENTS} clients | nodes | conflicts | {old.name}, µs | here, µs | ratio "
-        "| error | units | p50, ms | here |",
-        "| --- | ---: | --- |" + " ---: |" * 7,
+def figures(old: Sequence[Cost], new: Sequence[Cost]) -> list[str]:
+    """Return the cells of a row that have figures."""
+    sides = (old, new)
+    return [
+        *(f"{mean_us(costs):.0f}" for costs in sides),
+        format_ratio(new, old),
+        *(f"{statistics.median(cost.result.rate for cost in costs):.0f}" for costs in sides),
+        *(f"{statistics.median(cost.result.p50 for cost in costs):.1f}" for costs in sides),
     ]
-    for case in new.costs:
-        mean, error = ratio(old, new, case)
-        rows.append(
-            f"| {case.method} | {case.nodes} | {case.conflicts} "
-            f"| {old.cpu_us(case):.0f} | {new.cpu_us(case):.0f} | {mean:.3f} | {error:.3f} "
-            f"| {new.cpu_us(case) / unit_us:.2f} | {old.p50_ms(case):.1f} "
-            f"| {new.p50_ms(case):.1f} |"
-        )
-    return "\n".join(rows)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument("commit", help="the commit to compare with")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--seconds", type=float, default=10.0, help="how long each load runs in a round"
-    )
-    parser.add_argument(
-        "--nodes", type=int, nargs="+", default=[3], help="numbers of nodes to test"
-    )
-    parser.add_argument(
-        "--conflicts",
-        nargs="+",
-        default=["siblings"],
-        choices=list(BUCKETS),
-        help="the kinds of buckets",
-    )
+    parser.add_argument("--seconds", type=float, default=10.0, help="of each load in a round")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[3], help="sizes of the cluster")
+    parser.add_argument("--conflicts", nargs="+", default=["siblings"], choices=list(BUCKETS))
+    parser.add_argument("--fixed-rate", action="store_true", help="add clients that do not wait")
+    parser.add_argument("--tls", action="store_true", help="for clients and between nodes")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    os.environ["DYNAMO_CLUSTER_ADMIN_TOKEN"] = ADMIN
-    with tempfile.TemporaryDirectory(prefix="against-") as name:
-        folder = Path(name)
-        old = Side(arguments.commit, export(arguments.commit, folder))
-        new = Side("here", ROOT)
-        # Only the nodes for S3 ask for keys.
-        kinds = arguments.conflicts
-        groups = [[each for each in kinds if each != "s3"], ["s3"] * ("s3" in kinds)]
-        units = []
+    commit = arguments.commit
+    found: dict[tuple[str, int, str], Turns] = {}
+    with exported(commit) as tree:
+        trees = {commit: tree, HERE: ROOT}
         for number in range(arguments.rounds):
-            say(f"Round {number + 1} of {arguments.rounds}:")
-            units.append(unit_cost(folder, UNIT_S).cpu_us)
-            for count, rules in product(arguments.nodes, filter(None, groups)):
-                where = folder / f"{number}-{count}-{rules[0]}"
-                where.mkdir()
-                sides = (old, new) if number % 2 == 0 else (new, old)
-                measure(sides, where, arguments.seconds, count, rules)
-        print(table(old, new, statistics.fmean(units)))
+            say(f"Round {number + 1} of {arguments.rounds}")
+            for count, kind in product(arguments.nodes, arguments.conflicts):
+                for load, costs in measure(trees, count, kind, arguments):
+                    earlier = found.setdefault((load, count, kind), {commit: [], HERE: []})
+                    for name in trees:
+                        earlier[name] += costs[name]
+            trees = dict(reversed(trees.items()))
+    head = ["4 KiB, TLS" if arguments.tls else "4 KiB", "nodes", "bucket"]
+    head += [f"CPU µs at {commit}", HERE, "ratio", "a second", HERE, "p50 ms", HERE]
+    rows = [[*case, *figures(costs[commit], costs[HERE])] for case, costs in found.items()]
+    publish(format_table(head, rows, labels=3), arguments.page, "against")
 
 
 if __name__ == "__main__":

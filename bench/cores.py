@@ -1,8 +1,5 @@
 """Compares a host with several processes to a node with one. It needs the program wrk.
 
-    python -m bench.cores [--processes 2] [--rounds 5] [--seconds 5] [--api /v1]
-    python -m bench.cores --rest [--processes 8] [--seconds 60]
-
 Each is a cluster of its own with one copy of each file. 32 clients put and get objects of 4 KiB at
 one address, in turns, by signed links of S3 or through `/v1` without keys. The clients run on the
 same cores, and the table says how much they use. The row "2 stores" has two nodes that know
@@ -13,24 +10,22 @@ With `--rest`, it measures the processor time and the memory of a host without c
 
 from __future__ import annotations
 
-import argparse
-import os
 import resource
 import shutil
-import signal
 import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from bench.harness.nodes import Process, free_port, start_nodes, stop_all
-from bench.s3 import ADMIN, PROPERTIES, bearer, make_key
+from bench.harness.clusters import S3_PROPERTIES, running_cluster
+from bench.harness.nodes import Process
+from bench.harness.report import format_table, make_parser, publish, verdict
 from dynamo.features.access.rules.signature_v4 import make_link
 
+SCRIPT = Path(__file__).parent / "harness" / "cores.lua"
 CLIENTS, SIZE = 32, 4096
 PUTS_MAX = 15_000
 """PUTs a second for which links are signed."""
@@ -79,10 +74,7 @@ def sign_links(store: Store, method: str, prefix: str, count: int) -> list[str]:
 def run_wrk(stores: Sequence[Store], method: str, prefix: str, amount: int, seconds: int) -> Run:
     """Put objects of `amount` bytes, or get any of the first `amount`. Stores share the clients."""
     options = ["-t1", f"-c{CLIENTS // len(stores)}", f"-d{seconds}s", "--timeout=10s"]
-    wrk, commands = (
-        ["wrk", *options, "-s", str(Path(__file__).parent / "harness" / "cores.lua")],
-        [],
-    )
+    wrk, commands = ["wrk", *options, "-s", str(SCRIPT)], []
     for store in stores:
         links = sign_links(store, method, prefix, amount if method == "GET" else PUTS_MAX * seconds)
         url = f"http://{store.address}{store.path}{prefix}"
@@ -104,34 +96,26 @@ def run_wrk(stores: Sequence[Store], method: str, prefix: str, amount: int, seco
     return Run(min(counts), rate, host_s * 1e6 / sum(counts), client_s / seconds)
 
 
-def start_store(folder: Path, processes: int, api: str) -> Store:
-    """Start a host with a bucket. Its S3 clients need an access key."""
-    folder.mkdir()
-    s3, is_s3 = free_port(), api == "S3"
-    more = ONE_COPY + ("access: keys\n" if is_s3 else "")
-    admin = {"Authorization": f"Bearer {ADMIN}"} if is_s3 else {}
-    (host,) = start_nodes(folder, 1, more, s3_ports=[s3], headers=admin, processes=processes)
-    try:
-        key = make_key(host) if is_s3 else None
-        answer = host.ask("PUT", "/v1/buckets/bench", key and PROPERTIES, key and bearer(key))
-        if answer[0] != 201:
-            raise SystemExit(f"The node made no bucket: {answer}")
-    except BaseException:
-        host.stop()
-        raise
-    if is_s3:
-        return Store(host, f"127.0.0.1:{s3}", "/bench/", key)
-    return Store(host, f"127.0.0.1:{host.port}", "/v1/buckets/bench/objects/", None)
+@contextmanager
+def running_store(processes: int, api: str) -> Iterator[Store]:
+    """Yield a host with a bucket. Its S3 clients need an access key."""
+    is_s3 = api == "S3"
+    with running_cluster(1, ONE_COPY, s3=True, keys=is_s3, processes=processes) as cluster:
+        cluster.add_bucket("bench", S3_PROPERTIES if is_s3 else None)
+        (host,) = cluster.nodes
+        if is_s3:
+            yield Store(host, f"127.0.0.1:{cluster.s3_ports[0]}", "/bench/", cluster.access_key)
+        else:
+            yield Store(host, f"127.0.0.1:{host.port}", "/v1/buckets/bench/objects/", None)
 
 
-def compare(folder: Path, processes: int, api: str, rounds: int, seconds: int) -> None:
-    """Print the rates of one process, of a host with several, and of as many separate nodes."""
-    stores: list[Store] = []
+def compare(processes: int, api: str, rounds: int, seconds: int) -> str:
+    """Return the rates of one process, of a host with several, and of as many separate nodes."""
     runs: dict[tuple[str, str], list[Run]] = {}
     one, several = "1 process", f"{processes} processes"
-    try:
-        for number, count in enumerate([processes, *[1] * processes]):
-            stores.append(start_store(folder / str(number), count, api))
+    with ExitStack() as stack:
+        counts = [processes, *[1] * processes]
+        stores = [stack.enter_context(running_store(count, api)) for count in counts]
         ways = [(one, stores[1:2]), (several, stores[:1]), (f"{processes} stores", stores[1:])]
         for number in range(rounds):
             for name, used in ways[:: -1 if number % 2 else 1]:
@@ -141,50 +125,46 @@ def compare(folder: Path, processes: int, api: str, rounds: int, seconds: int) -
                 get = run_wrk(used, "GET", prefix, put.requests * 4 // 5, seconds)
                 runs.setdefault(("PUT", name), []).append(put)
                 runs.setdefault(("GET", name), []).append(get)
-    finally:
-        stop_all([store.host for store in stores])
-    print(f"| {api}, 4 KiB | | a second | times | µs each | cores of the clients | |")
-    print("| --- | --- |" + " ---: |" * 4 + " --- |")
+    rows = []
     for (method, name), found in sorted(runs.items()):
         _, rate, cost_us, cores = map(median, zip(*found, strict=True))
         gain, least = rate / median(run.per_s for run in runs[method, one]), GAIN_MIN[method]
-        mark = f"≥ {least} {'ok' if gain >= least else 'MISSED'}" if name == several else ""
-        figures = f"{rate:.0f} | {gain:.2f} | {cost_us:.0f} | {cores:.2f}"
-        print(f"| {method} | {name} | {figures} | {mark} |")
+        target = f"{least}: {verdict(gain >= least)}" if name == several else ""
+        figures = [f"{rate:.0f}", f"{gain:.2f}", target, f"{cost_us:.0f}", f"{cores:.2f}"]
+        rows.append([method, name, *figures])
+    head = [f"{api}, one copy", "", "a second", "times", "target", "CPU µs", "cores of the clients"]
+    return format_table(head, rows, labels=2)
 
 
-def rest(folder: Path, processes: int, seconds: int) -> None:
-    """Print what a host without clients costs, with its supervisor."""
-    host = start_store(folder / "rest", processes, "/v1").host
-    try:
+def measure_rest(processes: int, seconds: int) -> str:
+    """Return what a host without clients costs, with its supervisor."""
+    with running_store(processes, "/v1") as (host, *_):
         time.sleep(SETTLE_S)
         before = host.cpu()
         time.sleep(seconds)
         core, mib = (host.cpu() - before) / seconds, max(host.unshared_bytes()) / 2**20
-    finally:
-        host.stop()
-    print(f"| {processes} processes at rest | |\n| --- | ---: |")
-    print(f"| % of a core, all together | {core * 100:.2f} |")
-    print(f"| unshared MiB of the largest | {mib:.2f} |")
+    return (
+        f"At rest, {processes} processes take {core:.1%} of a core together, "
+        f"and each up to {mib:.0f} MiB of its own."
+    )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument("--processes", type=int)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, help="how long each measurement runs")
     parser.add_argument("--api", choices=("/v1", "S3"), default="S3")
     parser.add_argument("--rest", action="store_true", help="measure a host without clients")
     given = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    os.environ["DYNAMO_CLUSTER_ADMIN_TOKEN"] = ADMIN
-    with tempfile.TemporaryDirectory(prefix="dynamo-cores-") as name:
-        if given.rest:
-            rest(Path(name), given.processes or 8, given.seconds or 60)
-        elif shutil.which("wrk") is None:
-            raise SystemExit("This benchmark needs the program wrk. Install the package wrk.")
-        else:
-            compare(Path(name), given.processes or 2, given.api, given.rounds, given.seconds or 5)
+    if given.rest:
+        text = measure_rest(given.processes or 8, given.seconds or 60)
+        publish(text, given.page, "cores at rest")
+    elif shutil.which("wrk") is None:
+        raise SystemExit("This benchmark needs the program wrk. Install the package wrk.")
+    else:
+        table = compare(given.processes or 2, given.api, given.rounds, given.seconds or 5)
+        publish(table, given.page, "cores")
 
 
 if __name__ == "__main__":

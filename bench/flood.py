@@ -1,7 +1,5 @@
 """Measures how much thousands of idle or stalled clients slow down the others.
 
-    python -m bench.flood [--idle 10000] [--uploads 1000] [--downloads 1000] [--seconds 15]
-
 A few clients store and read small and large objects. First they are alone. Then thousands of others
 hold a connection: some idle, some in the middle of an upload or a download that does not go on. The
 table shows the response times and the refusals of the active clients, and the node's highest
@@ -10,20 +8,17 @@ memory.
 
 from __future__ import annotations
 
-import argparse
 import http.client
 import random
-import signal
 import socket
 import sys
-import tempfile
 import threading
 import time
 from dataclasses import dataclass, field
-from pathlib import Path
 
+from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import Process, start_nodes, stop_all
-from bench.harness.report import publish
+from bench.harness.report import make_parser, publish
 
 BUCKET = "/v1/buckets/flood"
 MIB = 1 << 20
@@ -112,16 +107,15 @@ def row(name: str, load: Load, node: Process) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument("--nodes", type=int, default=1, help="nodes; all clients use the first")
     parser.add_argument("--idle", type=int, default=10_000)
     parser.add_argument("--uploads", type=int, default=1000)
     parser.add_argument("--downloads", type=int, default=1000)
     parser.add_argument("--seconds", type=float, default=15.0, help="length of each load")
-    parser.add_argument("--page", type=Path, help="also put the table into this page")
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="flood-") as folder:
-        nodes = start_nodes(Path(folder), arguments.nodes)
+    with scratch_folder() as folder:
+        nodes = start_nodes(folder, arguments.nodes)
         node = nodes[0]
         try:
             node.ask("PUT", BUCKET)
@@ -154,5 +148,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     main()

@@ -1,7 +1,5 @@
 """Measures how long clients wait while a node is frozen, like a paused virtual machine.
 
-    python -m bench.freeze [--nodes 3 5] [--seconds 10] [--page docs/BENCHMARKS.md]
-
 Clients store and read objects of 4 KiB through all nodes but the last (N=3, R=2, W=2, profile lan).
 First all nodes run. Then the last one is frozen with SIGSTOP for some seconds, under the same load.
 
@@ -12,21 +10,19 @@ on.
 
 from __future__ import annotations
 
-import argparse
 import http.client
 import json
 import random
-import signal
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import Process, start_nodes, stop_all
-from bench.harness.report import publish
+from bench.harness.report import make_parser, publish
 
 CLIENTS = 2
 """Number of clients for each method and node."""
@@ -176,12 +172,11 @@ def rows(count: int, before: Sequence[Wait], during: Sequence[Wait]) -> list[str
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument(
         "--nodes", type=int, nargs="+", default=[3, 5], help="numbers of nodes to test"
     )
     parser.add_argument("--seconds", type=float, default=10.0, help="how long the node is frozen")
-    parser.add_argument("--page", type=Path, help="also put the table into this page")
     arguments = parser.parse_args()
     table = [
         f"Frozen for {arguments.seconds:g} s.\n",
@@ -190,11 +185,10 @@ def main() -> None:
         "| ---: | --- | --- | ---: | ---: | --- | ---: | ---: | ---: |",
     ]
     for count in arguments.nodes:
-        with tempfile.TemporaryDirectory(prefix="freeze-") as folder:
-            table += rows(count, *measure(Path(folder), count, arguments.seconds))
+        with scratch_folder() as folder:
+            table += rows(count, *measure(folder, count, arguments.seconds))
     publish("\n".join(table), arguments.page, "freeze")
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     main()

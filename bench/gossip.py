@@ -1,7 +1,5 @@
 """Measures how fast real nodes notice each other's starts and crashes, and at what traffic.
 
-    python -m bench.gossip [--nodes N] [--profiles lan,local] [--kills N] [--page FILE]
-
 The script starts the nodes on this machine in a temporary folder, stops them again, and prints
 Markdown. The times come from the nodes' logs. A start counts from the start of the process, and a
 crash or a stop from the signal.
@@ -13,21 +11,19 @@ from time to time.
 
 from __future__ import annotations
 
-import argparse
 import re
 import signal
 import statistics
 import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
-from bench.harness.nodes import TWISTD, Process, free_port, machine, stop_all
-from bench.harness.report import publish
+from bench.harness.clusters import scratch_folder
+from bench.harness.nodes import TWISTD, Process, free_port, stop_all
+from bench.harness.report import make_parser, publish, say, verdict
 
 UDP_HEADER_BYTES = 28
 PATIENCE_S = 60.0
@@ -248,8 +244,8 @@ def measure(profile: str, count: int, runs: int, seconds: float) -> Figures:
     """Run all measurements for one profile."""
     say(f"{count} nodes with profile {profile}")
     figures = Figures(profile)
-    with tempfile.TemporaryDirectory(prefix="gossip-") as folder:
-        cluster = Cluster(Path(folder), count, profile)
+    with scratch_folder() as folder:
+        cluster = Cluster(folder, count, profile)
         try:
             join(cluster, figures)
             say(f"  {seconds:g} s at rest")
@@ -271,11 +267,6 @@ def measure(profile: str, count: int, runs: int, seconds: float) -> Figures:
 # Output.
 
 
-def say(text: str) -> None:
-    """Print progress to stderr, because the result goes to stdout."""
-    print(text, file=sys.stderr, flush=True)
-
-
 def three(values: Sequence[float], digits: int = 2) -> str:
     """Return the lowest value, the median and the highest value, as a table cell."""
     if not values:
@@ -288,15 +279,13 @@ def mark(what: str, profile: str, value: float) -> str:
     limit = MARKS.get(what, {}).get(profile)
     if limit is None:
         return ""
-    return f" (≤ {limit:g}: {'ok' if value <= limit else 'MISSED'})"
+    return f" (target {limit:g}: {verdict(value <= limit)})"
 
 
 def table(all_figures: Sequence[Figures], count: int) -> str:
     """Return a table with the results of all profiles side by side."""
-    about = machine()
     rows = [
-        f"{count} nodes on {about['cores']} cores ({about['cpu']}), Python {about['python']}. "
-        "Seconds, least / median / most; marks hold for medians.",
+        f"{count} nodes. Seconds: least / median / most. The targets are for the medians.",
         "",
         "| | " + " | ".join(f.profile for f in all_figures) + " |",
         "| --- |" + " ---: |" * len(all_figures),
@@ -321,12 +310,11 @@ def table(all_figures: Sequence[Figures], count: int) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser = make_parser(__doc__)
     parser.add_argument("--nodes", type=int, default=15)
     parser.add_argument("--profiles", default="lan,local")
     parser.add_argument("--kills", type=int, default=5)
     parser.add_argument("--rest", type=float, default=30.0)
-    parser.add_argument("--page", type=Path)
     args = parser.parse_args()
     try:
         figures = [

@@ -1,9 +1,5 @@
 """Measures in the simulator a cluster whose hosts have many processes.
 
-    python -m bench.hosts                              10 hosts with 16 processes each
-    python -m bench.hosts --hosts 3 --processes 2      other sizes
-    python -m bench.hosts --only gossip                or `files`
-
 `gossip` runs the membership protocol alone, beside the same hosts with one process each. It counts
 datagrams and full exchanges at rest, and kills hosts and processes. `files` runs whole nodes. They
 found a cluster and store files, the disks are searched for the copies, and then a process and a
@@ -94,7 +90,7 @@ def refused(cluster: Cluster) -> int:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--hosts", type=int, default=10, help="3 or more")
     parser.add_argument("--processes", type=int, default=16)
     parser.add_argument("--only", choices=("gossip", "files"))

@@ -1,9 +1,5 @@
 """Measures in the simulator what it costs when a node joins a large cluster.
 
-    python -m bench.many                                10, 30 and 100 members
-    python -m bench.many --members 100 --members 1000   other sizes
-    python -m bench.many --cpu 600                      give up after so many seconds of CPU time
-
 The simulated nodes run the same code as real ones. They form a cluster with one bucket and a few
 objects, and then another node joins. In a cluster of more than --founded members, the members start
 with disks on which the cluster exists already. Their first requests to each other (N² of them) then
@@ -17,7 +13,7 @@ The results are:
 
 All nodes share the memory of one process, so each ring is built only once. Real nodes must each
 build it, and the script prints how long that takes. There are few partitions, because this is about
-the number of members. docs/RING.md says how many partitions a real cluster should have.
+the number of members. docs/LIMITS.md says how many partitions a real cluster should have.
 """
 
 from __future__ import annotations
@@ -243,7 +239,7 @@ class Many:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--members", type=int, action="append", help="cluster size; may be repeated"
     )
@@ -267,7 +263,7 @@ def in_its_own_process(members: int, asked: argparse.Namespace) -> Row:
     arguments = [f"--partitions={asked.partitions}", f"--founded={asked.founded}"]
     arguments += [f"--cpu={asked.cpu}", f"--members={members}", "--row"]
     with subprocess.Popen(
-        [sys.executable, __file__, *arguments], stdout=subprocess.PIPE, text=True
+        [sys.executable, "-m", "bench.many", *arguments], stdout=subprocess.PIPE, text=True
     ) as process:
         last = "{}"
         for line in process.stdout or ():

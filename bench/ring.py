@@ -2,18 +2,17 @@
 
 The last table compares it with the three strategies of Dynamo §6.2 (figure 8), with 30 nodes, N=3
 and metadata of the same size.
-
-    python -m bench.ring [--quick]
 """
 
 from __future__ import annotations
 
-import argparse
 import random
 import time
 from bisect import bisect_right
 from collections.abc import Callable
+from statistics import fmean
 
+from bench.harness.report import format_table, make_parser, publish
 from dynamo.kernel.ring.ring import Ring, RingMember
 
 COPIES = 3
@@ -39,6 +38,7 @@ ROWS = [
     (1000, 65536),
 ]
 ZONED = [(6, 512, 3), (9, 1024, 4), (30, 1024, 3), (30, 1024, 4), (30, 1024, 10)]
+FEW = [(5, 1024, 1), (10, 1024, 1), (30, 1024, 3), (30, 1024, 4), (100, 1024, 1), (100, 8192, 1)]
 
 
 def efficiency(loads: list[float], whole: float) -> float:
@@ -50,12 +50,11 @@ def pairs(ring: Ring) -> set[tuple[int, str]]:
     return {(p, name) for p in range(ring.partitions) for name in ring.owners(p, ring.copies)}
 
 
-def measure(size: int, partitions: int, runs: int, zones: int = 1) -> tuple[list[float], float]:
-    """Return the worst efficiency, the data moved by joins and leaves, and the seconds to build.
+def measure(size: int, partitions: int, runs: int, zones: int) -> tuple[float, ...]:
+    """Return the worst efficiency, the mean moves of a join and a leave, and the seconds to build.
 
-    The list has the worst efficiency, the mean and worst of the joins, and the mean and worst of
-    the leaves. Efficiency is the share of the fullest node divided by what it holds. One node joins
-    or leaves a ring of `size` nodes. The moved data is given as a multiple of that node's share.
+    Efficiency is the share of the fullest node divided by what it holds. One node joins or leaves a
+    ring of `size` nodes. The moved data is given as a multiple of that node's share.
     """
     joins, leaves, balance, seconds = [], [], [], []
     for run in range(runs):
@@ -72,28 +71,19 @@ def measure(size: int, partitions: int, runs: int, zones: int = 1) -> tuple[list
         if size > COPIES:
             shrunk = Ring(members[: size - 1], partitions, COPIES)
             leaves.append(len(pairs(shrunk) - mine) / ring.share(members[size - 1].name))
-    leaves = leaves or [0.0]
-    return [
-        min(balance),
-        sum(joins) / runs,
-        max(joins),
-        sum(leaves) / len(leaves),
-        max(leaves),
-    ], sum(seconds) / runs
+    return min(balance), fmean(joins), fmean(leaves or [0.0]), fmean(seconds)
 
 
-def table(rows: list[tuple[int, int, int]], runs_of: Callable[[int], int]) -> None:
-    print("nodes zones      Q  Q*N/S  efficiency  join mean/worst  leave mean/worst  build, s")
+def describe(rows: list[tuple[int, int, int]], runs_of: Callable[[int], int]) -> str:
+    """Return the table for rings with these numbers of nodes, partitions and zones."""
+    found = []
     for size, partitions, zones in rows:
         runs = runs_of(size * partitions)
-        (balance, join, join_max, leave, leave_max), seconds = measure(
-            size, partitions, runs, zones
-        )
-        print(
-            f"{size:5} {zones:5} {partitions:6} {partitions * COPIES / size:6.0f}  {balance:10.3f}"
-            f"  {join:9.2f}/{join_max:.2f}  {leave:11.2f}/{leave_max:.2f}  {seconds:8.3f}",
-            flush=True,
-        )
+        balance, join, leave, seconds = measure(size, partitions, runs, zones)
+        figures = [f"{balance:.2f}", f"{join:.2f}", f"{leave:.2f}", f"{seconds:.2f}"]
+        found.append([size, zones, partitions, round(partitions * COPIES / size), *figures])
+    head = ["nodes", "zones", "Q", "copies a node", "efficiency", "join", "leave", "build, s"]
+    return format_table(head, found, labels=0)
 
 
 def walk(tokens: list[tuple[float, int]], start: int) -> list[int]:
@@ -178,18 +168,16 @@ def strategies(runs: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="fewer runs, no large rings")
-    quick = parser.parse_args().quick
-
-    def runs_of(work: int) -> int:
-        return 3 if quick else max(2, min(20, 8_000_000 // work))
-
-    rows = [(size, q, 1) for size, q in ROWS if not quick or size * q <= 500_000]
-    table(rows, runs_of)
-    print()
-    table(ZONED, runs_of)
-    strategies(3 if quick else 20)
+    parser = make_parser(__doc__)
+    parser.add_argument("--quick", action="store_true", help="a few rings, and fewer runs")
+    arguments = parser.parse_args()
+    if arguments.quick:
+        publish(describe(FEW, lambda work: 3), arguments.page, "ring")
+    else:
+        rows = [(size, partitions, 1) for size, partitions in ROWS] + ZONED
+        table = describe(rows, lambda work: max(2, min(20, 8_000_000 // work)))
+        publish(table, arguments.page, "ring")
+    strategies(3 if arguments.quick else 20)
 
 
 if __name__ == "__main__":

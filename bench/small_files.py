@@ -1,7 +1,7 @@
 """Measures how PUTs, GETs, listings and restarts change as a store fills with small files.
 
-`bench/load.py --objects 1000,10000` runs this. The nodes can be held to an amount of memory, and
-their disks to a number of reads a second, as a hard disk has.
+The nodes can be held to an amount of memory, with the files that the kernel caches for them, and
+their disks to a number of reads a second, as a hard disk has. It needs root and cgroups.
 
 For each number of objects the nodes are filled, killed, and started again without anything in
 memory. Clients put only the last objects of each step. Others are written into the stores directly
@@ -9,24 +9,28 @@ memory. Clients put only the last objects of each step. Others are written into 
 
 Then clients read as many objects as fit into the memory of all nodes, each once. After that they
 read random objects and a few frequent ones in short turns, so that both meet the same speed of the
-machine, which drifts.
+machine, which drifts. "Kept" is the ratio of their speeds, and should be 80 % or more.
 """
 
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import statistics
 import threading
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from bench.harness.clients import Result, Spec
+from bench.harness.clients import Spec
+from bench.harness.clusters import scratch_folder
+from bench.harness.costs import Cost, measure_load
 from bench.harness.direct_fill import fill_all
 from bench.harness.limits import Limits
-from bench.harness.nodes import Process, start_nodes, stop_all
+from bench.harness.nodes import MIB, Process, start_nodes, stop_all
+from bench.harness.report import format_table, make_parser, publish
 
 OBJECTS = "/v1/buckets/bench/objects"
 CLIENTS = 32
@@ -37,20 +41,6 @@ time that was asked for."""
 PROBE_S = 0.02
 PUT_BY_CLIENTS = 10_000
 """Objects of a step that clients put. This takes long enough to be measured."""
-
-
-@dataclass
-class Loaded:
-    """The cost of one load."""
-
-    result: Result
-    cpu_us: float
-    """CPU time of all nodes per request, in microseconds."""
-
-    @property
-    def rate(self) -> float:
-        """Answers in a second."""
-        return self.result.operations / max(self.result.seconds, 1e-9)
 
 
 @dataclass
@@ -85,12 +75,8 @@ class Filled:
     """Time for the first page of a listing, with nothing in memory."""
 
 
-Run = Callable[[Spec, Sequence[Process], str], Loaded]
-"""Runs clients against some nodes. The text names the load."""
-
-
 def measure(
-    folder: Path, steps: Sequence[int], size: int, seconds: float, limits: tuple[int, int], run: Run
+    folder: Path, steps: Sequence[int], size: int, seconds: float, limits: tuple[int, int]
 ) -> list[Filled]:
     """Fill three nodes step by step. Return the figures for each step.
 
@@ -111,10 +97,10 @@ def measure(
                 there += CLIENTS * more
             spec = _spec(nodes, "PUT", size, 0, f"to{objects}")
             spec.requests = max(objects - there, CLIENTS)
-            put = run(spec, nodes, f"fill up to {objects} objects")
+            put = measure_load(spec, nodes)
             stored.append((f"to{objects}", CLIENTS, put.result.each))
             fitting = limits[0] * len(nodes) // size
-            found.append(_measure(folder, nodes, groups, stored, put, size, seconds, fitting, run))
+            found.append(_measure(folder, nodes, groups, stored, put, size, seconds, fitting))
             found[-1].objects = objects
         return found
     finally:
@@ -140,18 +126,17 @@ def _measure(
     nodes: Sequence[Process],
     groups: Sequence[Limits],
     stored: list[tuple[str, int, int]],
-    put: Loaded,
+    put: Cost,
     size: int,
     seconds: float,
     fitting: int,
-    run: Run,
 ) -> Filled:
     start_s = _restart(folder, nodes)
     page_ms = _first_page(nodes[0])
     objects = sum(clients * each for _, clients, each in stored)
     anywhere = _spec(nodes, "GET", size, seconds, stored=stored)
     warm_up = replace(anywhere, in_turn=True, requests=min(objects, fitting or objects))
-    run(warm_up, nodes, "warm-up")
+    measure_load(warm_up, nodes)
     frequent = _spec(nodes, "GET", size, seconds, stored=[(stored[0][0], CLIENTS, 1)])
     anywhere.seconds = frequent.seconds = seconds / 3
     slow, fast, reads = [], [], []
@@ -161,22 +146,24 @@ def _measure(
             anywhere.prefix = f"turn {number}"
             before = sum(group.reads() for group in groups)
             probe.notes = True
-            slow.append(run(anywhere, nodes, "random objects"))
+            slow.append(measure_load(anywhere, nodes))
             probe.notes = False
             after = sum(group.reads() for group in groups)
             reads.append((after - before) / max(slow[-1].result.operations, 1))
-            fast.append(run(frequent, nodes, "frequent objects"))
+            fast.append(measure_load(frequent, nodes))
     disk = sum(f.stat().st_blocks * 512 for node in nodes for f in _files(folder, node))
     copies = len(nodes) * objects
     return Filled(
         objects=0,
-        put_rate=put.rate,
+        put_rate=put.result.rate,
         put_us=put.cpu_us,
-        frequent_rate=statistics.median(each.rate for each in fast),
+        frequent_rate=statistics.median(each.result.rate for each in fast),
         frequent_us=statistics.median(each.cpu_us for each in fast),
-        random_rate=statistics.median(each.rate for each in slow),
+        random_rate=statistics.median(each.result.rate for each in slow),
         random_us=statistics.median(each.cpu_us for each in slow),
-        kept=statistics.median(a.rate / b.rate for a, b in zip(slow, fast, strict=True)),
+        kept=statistics.median(
+            a.result.rate / b.result.rate for a, b in zip(slow, fast, strict=True)
+        ),
         reads=statistics.median(reads),
         health_ms=probe.p99_ms(),
         copy_bytes=disk / copies,
@@ -194,7 +181,9 @@ def _spec(
     stored: Sequence[tuple[str, int, int]] = (),
 ) -> Spec:
     ports = [node.port for node in nodes]
-    return Spec(ports, method, f"{OBJECTS}/", CLIENTS, size, seconds, prefix, list(stored))
+    return Spec(
+        ports, f"{OBJECTS}/", method, CLIENTS, size, seconds, prefix=prefix, stored=list(stored)
+    )
 
 
 def _files(folder: Path, node: Process) -> list[Path]:
@@ -261,19 +250,42 @@ class Probe:
                     self._waits.append(time.monotonic() - began)
 
 
-def print_steps(found: Sequence[Filled]) -> None:
-    """Print the figures as a table."""
-    print(
-        "| objects | PUT/s | µs | GET/s, frequent | µs | GET/s, random | µs | kept "
-        "| disk reads/GET | `/healthz` p99 ms | bytes on disk a copy | start s | first page ms |"
+def describe(found: Sequence[Filled]) -> str:
+    """Return the figures as a table, with a column for each step."""
+    rows = {
+        "PUTs a second": "{put_rate:.0f}, at {put_us:.0f} µs",
+        "GETs of frequent objects": "{frequent_rate:.0f}, at {frequent_us:.0f} µs",
+        "GETs of random objects": "{random_rate:.0f}, at {random_us:.0f} µs",
+        "Kept": "{kept:.0%}",
+        "Disk reads for such a GET": "{reads:.2f}",
+        "`/healthz` meanwhile, p99 ms": "{health_ms:.0f}",
+        "Bytes on disk for a copy": "{copy_bytes:.0f}",
+        "Start, s": "{start_s:.1f}",
+        "First page of a listing, ms": "{page_ms:.0f}",
+    }
+    return format_table(
+        ["Objects", *(f"{step.objects:,}" for step in found)],
+        [[name, *(cell.format(**asdict(step)) for step in found)] for name, cell in rows.items()],
     )
-    print("|" + " ---: |" * 13)
-    for step in found:
-        print(
-            f"| {step.objects:,} | {step.put_rate:.0f} | {step.put_us:.0f} "
-            f"| {step.frequent_rate:.0f} | {step.frequent_us:.0f} "
-            f"| {step.random_rate:.0f} | {step.random_us:.0f} "
-            f"| {step.kept:.0%} | {step.reads:.2f} "
-            f"| {step.health_ms:.0f} | {step.copy_bytes:.0f} | {step.start_s:.1f} "
-            f"| {step.page_ms:.0f} |"
-        )
+
+
+def main() -> None:
+    parser = make_parser(__doc__)
+    parser.add_argument("--objects", default="10000,1000000", help="the number after each step")
+    parser.add_argument("--object-bytes", type=int, default=4096)
+    parser.add_argument("--memory", type=int, default=0, help="MiB of memory for each node")
+    parser.add_argument("--reads", type=int, default=0, help="reads a second for each disk")
+    parser.add_argument("--seconds", type=float, default=10.0, help="three times a turn")
+    parser.add_argument("--json", type=Path, help="also write all figures to this file")
+    arguments = parser.parse_args()
+    steps = [int(step) for step in arguments.objects.split(",")]
+    limits = (arguments.memory * MIB, arguments.reads)
+    with scratch_folder() as folder:
+        found = measure(folder, steps, arguments.object_bytes, arguments.seconds, limits)
+    publish(describe(found), arguments.page, "small-files")
+    if arguments.json:
+        arguments.json.write_text(json.dumps(found, indent=1, default=asdict))
+
+
+if __name__ == "__main__":
+    main()

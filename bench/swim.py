@@ -1,10 +1,8 @@
-"""Measures how fast the membership protocol finds dead nodes, and how much traffic it needs.
-
-    python -m bench.swim --virtual            all tables, about twenty minutes
-    python -m bench.swim --virtual --quick    the same on fewer members and fewer seeds
+"""Measures the membership protocol alone, with up to a thousand simulated members.
 
 The real protocol and the real packets run on a simulated network with latencies of 0.2 to 1 ms.
-Times are simulated too, so every machine gives the same results. There are three tables:
+Times are simulated too, so every machine gives the same results. The three tables take twenty
+minutes:
 
 1. Crashes, for clusters of several sizes: the time until the first suspicion, until the first
    member declares the node dead, and until all have. Also the traffic while nothing happens, in
@@ -173,13 +171,10 @@ def table_of_multipliers(quick: bool) -> None:
 
 def main() -> None:
     """Print the tables that the command line asks for."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--virtual", action="store_true", help="on the simulated network")
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="fewer members and fewer runs")
     parser.add_argument("--table", type=int, choices=(1, 2, 3), help="only this one")
     chosen = parser.parse_args()
-    if not chosen.virtual:
-        parser.error("give --virtual; for real nodes, use bench/gossip.py")
     tables = {1: table_of_crashes, 2: table_of_stalls, 3: table_of_multipliers}
     for number, table in tables.items():
         if chosen.table in (None, number):

@@ -1,10 +1,11 @@
 """A load generator: clients that send requests over open connections.
 
-    python -m bench.harness.clients SPEC        SPEC is a `Spec` in JSON; prints a `Result` in JSON
+They run in a process of their own (`start_clients`). Each client sends a request, waits for the
+whole answer, and then sends the next. Such clients slow down with the servers, and tend to fall
+into step. Independent users do neither, so a load can also have a fixed rate.
 
-Each client sends a request, waits for the whole answer, and then sends the next. The bytes of an
-object follow from its key and its size. So a client can check the answer to a GET, and it does so
-for every 32nd.
+The bytes of an object follow from its key and its size. So a client can check the answer to a GET,
+and it does so for every 32nd.
 """
 
 from __future__ import annotations
@@ -13,9 +14,12 @@ import asyncio
 import hashlib
 import json
 import random
+import subprocess
 import sys
+from collections import deque
 from dataclasses import asdict, dataclass, field
 
+from bench.harness.nodes import ROOT, TRUSTING
 from tests.support.signing import Signer
 
 SAMPLE_EVERY = 32
@@ -31,17 +35,25 @@ class Spec:
     ports: list[int]
     """The servers. The clients are spread over them evenly."""
 
-    method: str
-    """PUT stores new objects PREFIX/CLIENT-NUMBER. GET reads random objects of those in `stored`.
-    POST always sends to `path`, for the minimal Klein server."""
-
     path: str
-    clients: int
 
-    size: int
+    method: str = "PUT"
+    """PUT stores new objects PREFIX/CLIENT-NUMBER below `path`. GET reads random objects of those
+    in `stored`. POST always sends to `path`, for the bare Klein route."""
+
+    clients: int = 32
+
+    size: int = 4096
     """Bytes of each object."""
 
-    seconds: float
+    seconds: float = 0.0
+
+    rate: float = 0.0
+    """If this is not 0, so many requests fall due in a second, at random moments (a Poisson
+    process). Each goes to the client that has been idle longest. Its response time counts from the
+    moment when it fell due, also if it has to wait for a client."""
+
+    tls: bool = False
     prefix: str = ""
 
     stored: list[tuple[str, int, int]] = field(default_factory=list)
@@ -84,6 +96,25 @@ class Result:
     p999: float
     longest: float
 
+    @property
+    def rate(self) -> float:
+        """Answers in a second."""
+        return self.operations / max(self.seconds, 1e-9)
+
+
+def start_clients(spec: Spec) -> subprocess.Popen[bytes]:
+    """Start a load in another process."""
+    command = [sys.executable, "-m", "bench.harness.clients", json.dumps(asdict(spec))]
+    return subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT)
+
+
+def finish_clients(process: subprocess.Popen[bytes]) -> Result:
+    """Wait for the end of a load, and return its result."""
+    printed = process.communicate()[0]
+    if process.returncode:
+        raise SystemExit("The clients have failed.")
+    return Result(**json.loads(printed))
+
 
 def filler(size: int) -> bytes:
     """Return the part that all bodies of a size have in common. It cannot be compressed."""
@@ -109,13 +140,22 @@ class Run:
         self.left = spec.requests or 1 << 62
         self.open = spec.clients
         self.finished = self.loop.create_future()
-        self.began = self.ended = self.loop.time()
-        self.until = self.began + (1e9 if spec.requests else spec.seconds)
+        self.began = self.ended = self.until = 0.0
+        self.idle: deque[Client] = deque()
+        self.due: deque[float] = deque()
+        """The moments at which the requests fell due that wait for a client."""
+        self.is_arriving = bool(spec.rate)
 
     async def go(self) -> Result:
         spec = self.spec
-        self.clients = [Client(self, number) for number in range(spec.clients)]
-        await asyncio.gather(*(client.connect() for client in self.clients))
+        clients = [Client(self, number) for number in range(spec.clients)]
+        await asyncio.gather(*(client.connect() for client in clients))
+        self.began = self.ended = self.loop.time()
+        self.until = self.began + (1e9 if spec.requests else spec.seconds)
+        for client in clients:
+            self.employ(client)
+        if spec.rate:
+            await self.let_requests_arrive()
         limit = LATE_S + (3600 * 6 if spec.requests else spec.seconds)
         try:
             await asyncio.wait_for(self.finished, limit)
@@ -139,10 +179,29 @@ class Run:
             longest=times[-1] * 1000,
         )
 
-    def more(self) -> bool:
-        """Return whether a client may send another request, and count that request."""
+    def employ(self, client: Client) -> None:
+        """Let a client that has no open request send the next one, wait for it, or end."""
         self.left -= 1
-        return self.left >= 0 and self.loop.time() < self.until
+        if self.due:
+            client.send(self.due.popleft())
+        elif self.is_arriving:
+            self.idle.append(client)
+        elif not self.spec.rate and self.left >= 0 and self.loop.time() < self.until:
+            client.send(self.loop.time())
+        else:
+            client.close()
+
+    async def let_requests_arrive(self) -> None:
+        """Let requests fall due at the fixed rate, whether or not earlier ones are answered."""
+        rng, at = random.Random(), self.began
+        while (at := at + rng.expovariate(self.spec.rate)) < self.until:
+            await asyncio.sleep(at - self.loop.time())
+            self.due.append(at)
+            if self.idle:
+                self.employ(self.idle.popleft())
+        self.is_arriving = False
+        while self.idle:
+            self.employ(self.idle.popleft())
 
     def end(self) -> None:
         """Record that a client has finished."""
@@ -175,17 +234,17 @@ class Client(asyncio.Protocol):
         self.missing = -1
         self.status = 0
         self.key = ""
-        self.sent_at = 0.0
+        self.due_at = 0.0
         self.over = False
 
     async def connect(self) -> None:
-        await self.run.loop.create_connection(lambda: self, "127.0.0.1", self.port)
+        tls = TRUSTING if self.run.spec.tls else None
+        await self.run.loop.create_connection(lambda: self, "127.0.0.1", self.port, ssl=tls)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
         transport.set_write_buffer_limits(high=1 << 30)
-        self.next()
 
     def connection_lost(self, error: Exception | None) -> None:
         if not self.over:
@@ -193,15 +252,16 @@ class Client(asyncio.Protocol):
             self.run.fault(f"connection lost: {error}")
             self.run.end()
 
-    def next(self) -> None:
-        if not self.run.more():
+    def close(self) -> None:
+        if not self.over:
             self.over = True
             self.run.end()
             self.transport.close()
-            return
+
+    def send(self, due_at: float) -> None:
         spec = self.run.spec
         self.head, self.pieces, self.missing = b"", [], -1
-        self.sent_at = self.run.loop.time()
+        self.due_at = due_at
         if spec.method == "GET":
             self.key = self.pick()
             line = f"GET {spec.path}{self.key}".encode()
@@ -262,13 +322,13 @@ class Client(asyncio.Protocol):
         if not 200 <= self.status < 300:
             text = b"".join(self.pieces)[:200].decode("utf-8", "replace")
             run.fault(f"{self.status} {self.key} {text}")
-            self.next()
+            run.employ(self)
             return
-        run.latencies.append(run.ended - self.sent_at)
+        run.latencies.append(run.ended - self.due_at)
         run.done[self.number] += 1
         if run.spec.method == "GET" and run.done[self.number] % SAMPLE_EVERY == 1:
             self.verify()
-        self.next()
+        run.employ(self)
 
     def verify(self) -> None:
         wanted = body_of(self.key, self.run.spec.size, self.run.rest)

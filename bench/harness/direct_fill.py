@@ -6,8 +6,8 @@ records into their stores takes some minutes.
     python -m bench.harness.direct_fill STORE PREFIX CLIENTS EACH SIZE MILLISECONDS
 
 The store must have an object already. The new ones get the same bucket and the same actor, and the
-names and bytes that `bench/harness/clients.py` expects of objects that its clients have put. Their time
-stamps begin so many milliseconds after 1970.
+names and bytes that `bench/harness/clients.py` expects of objects that its clients have put. Their
+time stamps begin so many milliseconds after 1970.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 
 from bench.harness.clients import body_of, filler
+from bench.harness.nodes import ROOT
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.repair.packing import Packing
@@ -40,8 +41,8 @@ def fill_all(stores: Sequence[Path], prefix: str, clients: int, each: int, size:
     """Fill all of these stores at the same time, with `each` objects of every client."""
     # All copies need the same time. As in a real store, it is later than that of older objects.
     told = [prefix, str(clients), str(each), str(size), str(int(time.time() * 1000))]
-    commands = [[sys.executable, __file__, str(store), *told] for store in stores]
-    running = [subprocess.Popen(command) for command in commands]
+    commands = [[sys.executable, "-m", __name__, str(store), *told] for store in stores]
+    running = [subprocess.Popen(command, cwd=ROOT) for command in commands]
     statuses = [process.wait() for process in running]
     if any(statuses):
         raise SystemExit("A store could not be filled.")

@@ -7,16 +7,16 @@ import random
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from bench.harness.nodes import Process
+from bench.harness.report import say
 
 PATH = "/v1/buckets/bench/objects/large"
 BLOCK = 1 << 20
 SAMPLE_S = 0.05
 SILENCE_S = 60.0
-KINDS = ("VmRSS", "RssAnon", "RssFile")
 
 
 @dataclass
@@ -28,11 +28,8 @@ class Move:
     seconds: float
     first_byte_s: float
 
-    right: bool
-    """True if it succeeded. For a download, every byte was compared."""
-
-    growth: dict[str, int]
-    """By how many bytes the resident memory grew, by kind, on the node where it grew most."""
+    growth: int
+    """By how many bytes the resident memory grew, on the node where it grew most."""
 
 
 class Watch:
@@ -41,8 +38,8 @@ class Watch:
     def __init__(self, nodes: Sequence[Process]) -> None:
         self._nodes = nodes
         self._stop = threading.Event()
-        self._before = [node.memory() for node in nodes]
-        self._most = [dict.fromkeys(KINDS, 0) for _ in nodes]
+        self._before = [node.memory()["VmRSS"] for node in nodes]
+        self.growth = 0
         self._thread = threading.Thread(target=self._sample)
 
     def __enter__(self) -> Watch:
@@ -53,15 +50,10 @@ class Watch:
         self._stop.set()
         self._thread.join()
 
-    def growth(self) -> dict[str, int]:
-        return max(self._most, key=lambda most: most["VmRSS"])
-
     def _sample(self) -> None:
         while not self._stop.wait(SAMPLE_S):
-            for node, before, most in zip(self._nodes, self._before, self._most, strict=True):
-                now = node.memory()
-                for kind in KINDS:
-                    most[kind] = max(most[kind], now[kind] - before[kind])
+            for node, before in zip(self._nodes, self._before, strict=True):
+                self.growth = max(self.growth, node.memory()["VmRSS"] - before)
 
 
 def blocks(size: int) -> Iterator[bytes]:
@@ -71,16 +63,18 @@ def blocks(size: int) -> Iterator[bytes]:
         yield number.to_bytes(8, "big") + rest
 
 
-def move(nodes: Sequence[Process], size: int, say: Callable[[str], None]) -> list[Move]:
+def move(nodes: Sequence[Process], size: int) -> list[Move]:
     """Upload an object through the first node, download it through the second, and delete it."""
     moves = []
-    for name, way, node in (("upload", upload, nodes[0]), ("download", download, nodes[1])):
+    for name, way, node in (("Upload", upload, nodes[0]), ("Download", download, nodes[1])):
         say(f"{name} of {size >> 20} MiB")
         with Watch(nodes) as watch:
             began = time.monotonic()
             first, right = way(node.port, size)
             seconds = time.monotonic() - began
-        moves.append(Move(name, size, seconds, first, right, watch.growth()))
+        if not right:
+            raise SystemExit(f"{name} of a large object has failed, or had wrong bytes.")
+        moves.append(Move(name, size, seconds, first, watch.growth))
     nodes[0].ask("DELETE", PATH)
     os.sync()
     return moves

@@ -9,10 +9,12 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import platform
 import random
 import re
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -27,6 +29,15 @@ PORTS = range(20000, 32000)
 START_S = 60.0
 STOP_S = 15.0
 PROCESSES = int(os.environ.get("BENCH_PROCESSES") or 1)
+KIB, MIB = 1 << 10, 1 << 20
+ADMIN_TOKEN = "the-admin-token-of-this-benchmark"
+ADMIN = {"Authorization": f"Bearer {ADMIN_TOKEN}", "Content-Type": "application/json"}
+SECRET = "k3Jd9sQ0vXb7Lm2Pz8Rt5Yw1Nc4Hf6Ga"
+
+TRUSTING = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+"""TLS for clients that accept any certificate. Their servers were started here."""
+TRUSTING.check_hostname, TRUSTING.verify_mode = False, ssl.CERT_NONE
+
 _given: set[int] = set()
 
 
@@ -43,11 +54,55 @@ def free_port() -> int:
     raise SystemExit("There is no free port on 127.0.0.1.")
 
 
+def ask(
+    port: int,
+    method: str,
+    path: str,
+    body: bytes | None = None,
+    headers: Mapping[str, str] = {},
+    *,
+    tls: bool = False,
+    timeout_s: float = 30.0,
+) -> tuple[int, bytes]:
+    """Send a small request. Return the status and the body, or status 0 without an answer."""
+    connection = (
+        http.client.HTTPSConnection("127.0.0.1", port, timeout=timeout_s, context=TRUSTING)
+        if tls
+        else http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
+    )
+    try:
+        connection.request(method, path, body, headers)
+        response = connection.getresponse()
+        return response.status, response.read()
+    except (OSError, http.client.HTTPException):
+        return 0, b""
+    finally:
+        connection.close()
+
+
+def require(port: int, method: str, path: str, *more: Any, **options: Any) -> bytes:
+    """Do what `ask` does, and return the body. End the program if the answer is no success."""
+    status, answer = ask(port, method, path, *more, **options)
+    if not 200 <= status < 300:
+        raise SystemExit(f"{method} {path} has failed: {status} {answer!r}")
+    return answer
+
+
+def wait_until(what: str, holds: Callable[[], bool], seconds: float, step_s: float = 0.25) -> float:
+    """Wait until `holds()` is true, and return the seconds. Exit if it takes too long."""
+    began = time.monotonic()
+    while not holds():
+        if time.monotonic() > began + seconds:
+            raise SystemExit(f"Not within {seconds:.0f} s: {what}.")
+        time.sleep(step_s)
+    return time.monotonic() - began
+
+
 class Process:
     """A running process that is measured and that serves HTTP on `port`.
 
     `folder` gets its data and its log. It runs the code in the folder `tree`. `enter` is called in
-    the new process before the command runs.
+    the new process before the command runs. `variables` are added to its environment.
     """
 
     def __init__(
@@ -58,21 +113,25 @@ class Process:
         folder: Path,
         tree: Path = ROOT,
         enter: Callable[[], object] | None = None,
+        variables: Mapping[str, str] = {},
     ) -> None:
         self.name, self.port = name, port
-        self._tree, self._enter = tree, enter
+        self._tree, self._enter, self._variables = tree, enter, variables
         self.headers: dict[str, str] = {}
         """Headers of the requests that `ask` sends by default."""
+        self.tls = False
+        """True if it serves HTTPS."""
         self.log = folder / f"{name}.log"
         self._command, self._folder = command, folder
-        self._start()
+        self.start()
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Start the process, with the data that it has had."""
         with open(self.log, "ab") as out:
             self._popen = subprocess.Popen(
                 self._command,
                 cwd=self._folder,
-                env={**os.environ, "PYTHONPATH": str(self._tree)},
+                env={**os.environ, "PYTHONPATH": str(self._tree), **self._variables},
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=out,
@@ -89,15 +148,17 @@ class Process:
         headers: Mapping[str, str] | None = None,
     ) -> tuple[int, bytes]:
         """Send a small request. Return the status and the body, or status 0 without an answer."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=10)
-        try:
-            connection.request(method, path, body, headers or self.headers)
-            response = connection.getresponse()
-            return response.status, response.read()
-        except OSError:
-            return 0, b""
-        finally:
-            connection.close()
+        return ask(
+            self.port, method, path, body, headers or self.headers, tls=self.tls, timeout_s=10
+        )
+
+    def require(
+        self, method: str, path: str, content: object = None, headers: Mapping[str, str] = {}
+    ) -> bytes:
+        """Send `content` as JSON. Return the answer's body, or exit if it is an error."""
+        body = None if content is None else json.dumps(content).encode()
+        headers = {**self.headers, "Content-Type": "application/json", **headers}
+        return require(self.port, method, path, body, headers, tls=self.tls)
 
     def wait(self, path: str, statuses: Sequence[int], found: bytes = b"") -> None:
         """Wait until a GET of `path` returns one of these statuses and a body that has `found`."""
@@ -154,13 +215,9 @@ class Process:
         self._popen.kill()
         self._popen.wait()
 
-    def start(self) -> None:
-        """Start the process again with the same data."""
-        self._start()
-
     def restart(self) -> None:
         """Start the process again with the same data, and wait until it is ready."""
-        self._start()
+        self.start()
         self.wait("/readyz", [200])
 
     def stop(self) -> None:
@@ -177,30 +234,47 @@ def start_nodes(
     folder: Path,
     count: int = 3,
     more: str = "",
+    *,
     tree: Path = ROOT,
     s3_ports: Sequence[int] = (),
-    headers: Mapping[str, str] | None = None,
+    keys: bool = False,
+    tls: bool = False,
     enter: Sequence[Callable[[], object] | None] = (),
     processes: int = PROCESSES,
 ) -> list[Process]:
     """Start nodes that run the code in `tree`, and wait until they form a cluster and are ready.
 
     `more` is added to their configuration files. Otherwise they use the defaults, but log only
-    warnings. `s3_ports` are the ports for S3, one for each node. `headers` go with all requests of
-    `Process.ask`. `enter` has a function for each node, which is called in its process first. Each
-    node is a host with so many `processes`.
+    warnings. `s3_ports` are the ports for S3, one for each node. With `keys` clients need an access
+    key, and `Process.ask` sends the administrator's token. `tls` is for clients and between the
+    nodes. `enter` has a function for each node, which is called in its process first.
     """
-    enters = enter or [None] * count
+    variables = {"DYNAMO_CLUSTER_ADMIN_TOKEN": ADMIN_TOKEN} if keys else {}
+    if keys or tls:
+        more += f"access: {'keys' if keys else 'open'}\n"
+    if tls:
+        more += _write_certificate(folder)
+        variables["DYNAMO_CLUSTER_SECRET"] = SECRET
     ports = [(free_port(), free_port()) for _ in range(count)]
     seeds = [cluster for _, cluster in ports]
     nodes: list[Process] = []
     try:
-        for number, pair in enumerate(ports, 1):
-            name, zone = f"n{number}", f"z{number}"
-            s3 = s3_ports[number - 1] if s3_ports else None
-            first = enters[number - 1]
-            nodes.append(launch(folder, name, pair, seeds, more, zone, tree, s3, first, processes))
-            nodes[-1].headers.update(headers or {})
+        for index, pair in enumerate(ports):
+            node = launch(
+                folder,
+                f"n{index + 1}",
+                pair,
+                seeds,
+                more,
+                zone=f"z{index + 1}",
+                s3_port=s3_ports[index] if s3_ports else None,
+                processes=processes,
+                tree=tree,
+                enter=enter[index] if enter else None,
+                variables=variables,
+            )
+            node.tls, node.headers = tls, dict(ADMIN) if keys else {}
+            nodes.append(node)
         for node in nodes:
             node.wait("/readyz", [200])
             for _ in range(int(START_S / 0.1)):
@@ -217,6 +291,15 @@ def start_nodes(
     return nodes
 
 
+def _write_certificate(folder: Path) -> str:
+    """Let `openssl` make a certificate for loopback. Return the setting that names its files."""
+    cert, key = folder / "cert.pem", folder / "key.pem"
+    command = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=bench"
+    more = ["-addext", "subjectAltName=IP:127.0.0.1", "-out", str(cert), "-keyout", str(key)]
+    subprocess.run([*command.split(), *more], check=True, capture_output=True)
+    return f"tls: {{cert: {cert}, key: {key}}}\n"
+
+
 def _has_spread(node: Process, members: int) -> bool:
     """Return True if the ring has so many members, and its last change is over."""
     told = json.loads(node.ask("GET", "/v1/cluster")[1] or b"{}")
@@ -231,15 +314,15 @@ def launch(
     seeds: Sequence[int],
     more: str = "",
     zone: str = "z1",
-    tree: Path = ROOT,
     s3_port: int | None = None,
-    enter: Callable[[], object] | None = None,
     processes: int = PROCESSES,
+    **of_process: Any,
 ) -> Process:
     """Start one node and return at once.
 
     `ports` are its API port and its cluster port. It serves S3 if it has an `s3_port`. `seeds` are
-    the cluster ports of members. Its data goes to the folder `name` in `folder`.
+    the cluster ports of members. Its data goes to the folder `name` in `folder`. `of_process` has
+    further arguments of `Process`.
     """
     api, cluster = ports
     conf = folder / f"{name}.yaml"
@@ -254,16 +337,7 @@ def launch(
         f"log: {{level: warn}}\n{more}"
     )
     command = [*TWISTD, "-n", "--pidfile=", "dynamo", "--conf", str(conf)]
-    return Process(name, command, api, folder, tree, enter)
-
-
-def start_unit(folder: Path) -> Process:
-    """Start the minimal Klein server (`bench/harness/unit.py`)."""
-    port = free_port()
-    command = [sys.executable, str(ROOT / "bench" / "harness" / "unit.py"), str(port)]
-    unit = Process("unit", command, port, folder)
-    unit.wait("/", [405])
-    return unit
+    return Process(name, command, api, folder, **of_process)
 
 
 def stop_all(processes: Sequence[Process]) -> None:
@@ -283,20 +357,11 @@ def metric(nodes: Sequence[Process], name: str) -> float:
     return total
 
 
-def machine() -> dict[str, Any]:
-    """Return the number of cores, the CPU, the memory and the Python version of this machine."""
-    try:
-        info = Path("/proc/cpuinfo").read_text()
-    except OSError:
-        info = ""
-    model = re.search(r"model name\s*:\s*(.*)", info)
-    memory = re.search(r"MemTotal:\s+(\d+)", Path("/proc/meminfo").read_text())
-    return {
-        "cores": os.cpu_count(),
-        "cpu": model[1].strip() if model else "unknown",
-        "memory_gib": round(int(memory[1]) / (1 << 20)) if memory else 0,
-        "python": ".".join(map(str, sys.version_info[:3])),
-    }
+def describe_machine() -> str:
+    """Return the number of cores, the CPU and the Python version of this machine, in words."""
+    model = re.search(r"model name\s*:\s*(.*)", Path("/proc/cpuinfo").read_text())
+    cpu = model[1].strip() if model else platform.machine()
+    return f"{os.cpu_count()} cores ({cpu}), Python {platform.python_version()}"
 
 
 def busy_seconds() -> float:

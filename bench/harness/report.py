@@ -1,12 +1,40 @@
-"""Publishes the results of a benchmark on the terminal and in a Markdown page."""
+"""The output of a benchmark: progress on stderr, results on stdout and in a Markdown page."""
 
 from __future__ import annotations
 
+import argparse
+import sys
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 
+def make_parser(docstring: str | None) -> argparse.ArgumentParser:
+    """Return a parser that has `--page`, and whose help is the docstring of the benchmark."""
+    parser = argparse.ArgumentParser(
+        description=docstring, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--page", type=Path, help="also put the result into this Markdown page")
+    return parser
+
+
+def say(text: str) -> None:
+    """Print progress to stderr, because the result goes to stdout."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def verdict(is_met: bool) -> str:
+    """Return the word that follows a target."""
+    return "ok" if is_met else "MISSED"
+
+
+def format_table(head: Sequence[str], rows: Iterable[Sequence[object]], labels: int = 1) -> str:
+    """Return a Markdown table. The first `labels` columns have text, and the others figures."""
+    rule = ["---"] * labels + ["---:"] * (len(head) - labels)
+    return "\n".join(f"| {' | '.join(map(str, row))} |" for row in (head, rule, *rows))
+
+
 def publish(text: str, page: Path | None, section: str) -> None:
-    """Print `text`. If there is a `page`, also replace the text of its `section` there.
+    """Print `text`. If there is a `page`, also put the text into its `section`, or at its end.
 
     A section lies between the comments `<!-- SECTION: begin -->` and `<!-- SECTION: end -->`.
     """
@@ -16,6 +44,6 @@ def publish(text: str, page: Path | None, section: str) -> None:
     begin, end = f"<!-- {section}: begin -->", f"<!-- {section}: end -->"
     before, opened, rest = page.read_text().partition(begin)
     _, closed, after = rest.partition(end)
-    if not (opened and closed):
-        raise SystemExit(f"{page} has no {begin} and {end}.")
-    page.write_text(f"{before}{begin}\n{text.strip()}\n{end}{after}")
+    if opened and not closed:
+        raise SystemExit(f"{page} has {begin}, but no {end}.")
+    page.write_text(f"{before}{begin}\n{text.strip()}\n{end}{after or chr(10)}")

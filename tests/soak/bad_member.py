@@ -1,6 +1,4 @@
-"""Measures how long changes of buckets and keys take while one of three members is bad.
-
-    python -m tests.soak.bad_member [--faults dropped frozen] [--doctor] [--page docs/BENCHMARKS.md]
+"""Checks that changes of buckets and keys are quick while one of three members is bad.
 
 It needs root and nftables, and runs in a network and mount namespace of its own. The nodes have the
 profile lan. Right after each fault begins, and again five seconds later, a bucket is made, changed
@@ -17,7 +15,6 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -28,13 +25,12 @@ from typing import Any
 
 import yaml
 
-from bench.harness.nodes import Process, start_nodes, stop_all
-from bench.harness.report import publish
+from bench.harness.clusters import scratch_folder
+from bench.harness.nodes import ADMIN_TOKEN, Process, start_nodes, stop_all
+from bench.harness.report import make_parser, publish
 
 LIMIT_S = 2.0
 LATER_S = 5.0
-TOKEN = "the-admin-token-of-this-benchmark"
-ADMIN = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
 GROUP = 4242
 """The group of the bad member's process, by which the firewall knows its packets."""
 
@@ -141,7 +137,7 @@ def measure(fault: str, nodes: list[Process], disk: Path, *, doctor: bool) -> tu
             answers += statuses(bad, *each) if fault != "frozen" else ()
         if doctor:
             command = [sys.executable, "-m", "dynamo.cli", "doctor"]
-            told = {"DYNAMO_ADMIN_TOKEN": TOKEN, "DYNAMO_NODE": f"127.0.0.1:{others[0].port}"}
+            told = {"DYNAMO_ADMIN_TOKEN": ADMIN_TOKEN, "DYNAMO_NODE": f"127.0.0.1:{others[0].port}"}
             print(f"{FAULTS[fault]}:", flush=True)
             subprocess.run(command, env={**os.environ, **told}, check=False)
     answers += statuses(bad, *known[-1]) if fault == "frozen" else ()
@@ -151,26 +147,24 @@ def measure(fault: str, nodes: list[Process], disk: Path, *, doctor: bool) -> tu
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=list(FAULTS))
     parser.add_argument("--doctor", action="store_true", help="show what `dynamo doctor` says")
-    parser.add_argument("--page", type=Path, help="a Markdown page that gets the table")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if os.geteuid():
-        raise SystemExit("This benchmark needs root, because it closes ports and fills a disk.")
+        raise SystemExit("This test needs root, because it closes ports and fills a disk.")
     if not options.inside:
-        command = ["unshare", "--net", "--mount", sys.executable, *sys.argv, "--inside"]
+        command = ["unshare", "--net", "--mount", *sys.orig_argv, "--inside"]
         os.execvp(command[0], command)
     run("ip", "link", "set", "lo", "up")
     run("nft", "add table ip bench; add chain ip bench out { type filter hook output priority 0; }")
-    os.environ["DYNAMO_ADMIN_TOKEN"] = TOKEN
-    with tempfile.TemporaryDirectory() as folder:
-        disk = Path(folder) / "n3"
+    with scratch_folder() as folder:
+        disk = folder / "n3"
         disk.mkdir()
         run("mount", "-t", "tmpfs", "-o", "size=200M", "tmpfs", str(disk))
         enter = [None, None, partial(os.setgid, GROUP)]
-        nodes = start_nodes(Path(folder), more="access: keys\n", headers=ADMIN, enter=enter)
+        nodes = start_nodes(folder, keys=True, enter=enter)
         try:
             found = [measure(fault, nodes, disk, doctor=options.doctor) for fault in options.faults]
         finally:

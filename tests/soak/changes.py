@@ -1,6 +1,4 @@
-"""Measures what a change of the ring costs, and checks that no data is lost.
-
-    python -m tests.soak.changes [join] [leave] [remove] [replace] [--objects 200000] [--page PAGE]
+"""Checks that no data is lost while the ring changes, and measures what a change costs.
 
 The cluster has three real nodes on this machine, and a strict bucket with objects of 1 KiB and a
 few of 5 MiB. 16 clients read, write, delete and list them all the time, and check every answer
@@ -19,17 +17,16 @@ from __future__ import annotations
 
 import argparse
 import json
-import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import Process, free_port, launch, metric, stop_all
-from bench.harness.report import publish
+from bench.harness.report import make_parser, publish
 from tests.soak.harness.strict import BUCKET, LARGE, Found, Load
 
 N = 3
@@ -385,7 +382,7 @@ def run(folder: Path, arguments: argparse.Namespace) -> tuple[str, bool]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument("changes", nargs="*", choices=[*CHANGES, []], help="all, if none is named")
     parser.add_argument("--objects", type=int, default=200_000)
     parser.add_argument("--large", type=int, default=20, help="objects of 5 MiB")
@@ -394,15 +391,13 @@ def main() -> None:
     parser.add_argument("--quiet", type=float, default=15.0, help="seconds of load before a change")
     parser.add_argument("--wait", type=float, default=1800.0, help="longest for one change, s")
     parser.add_argument("--settle", type=float, default=300.0, help="longest for cleanup, s")
-    parser.add_argument("--page", type=Path, help="also put the report into this page")
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="changes-") as folder:
-        text, wrong = run(Path(folder), arguments)
+    with scratch_folder() as folder:
+        text, wrong = run(folder, arguments)
     publish(text, arguments.page, "changes")
     if wrong:
         sys.exit(1)
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     main()

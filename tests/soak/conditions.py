@@ -1,13 +1,10 @@
-"""Checks conditional writes on real nodes that are killed, and measures what they cost.
+"""Checks conditional writes on real nodes that are killed.
 
-    python -m tests.soak.conditions [--seconds 60] [--versioning]
+Three nodes serve S3. The run has three parts:
 
-Three nodes serve S3. The run has four parts:
-
-1. The CPU time of a conditional PUT is compared with that of a plain one, in turns of a second.
-2. 50 clients create one file at once, 20 times.
-3. 24 clients create one file in each round, while one node after the other is killed and started.
-4. 8 clients raise a counter by a read and a conditional write, under the same faults.
+1. 50 clients create one file at once, 20 times.
+2. 24 clients create one file in each round, while one node after the other is killed and started.
+3. 8 clients raise a counter by a read and a conditional write, under the same faults.
 
 A client repeats a request through the next node until it has an answer, as the AWS SDKs do. The
 exit status is 1 if an answer was wrong.
@@ -20,10 +17,7 @@ import base64
 import hashlib
 import http.client
 import itertools
-import signal
-import statistics
 import sys
-import tempfile
 import threading
 import time
 import uuid
@@ -31,12 +25,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 from typing import NamedTuple
 
-from bench.harness.clients import Spec
-from bench.harness.nodes import Process, free_port, start_nodes, stop_all
-from bench.load import KIB, load, say
+from bench.harness.clusters import running_cluster
+from bench.harness.nodes import Process
+from bench.harness.report import say
 
 BUCKET = "/bench"
 ABSENT = {"If-None-Match": "*"}
@@ -133,7 +126,7 @@ def count_up(ports: Sequence[int], client: int, until: float) -> Counter[int]:
 
 
 def check(nodes: Sequence[Process], ports: Sequence[int], seconds: float) -> bool:
-    """Run the last three parts. Return True if all answers were right."""
+    """Run all parts. Return True if all answers were right."""
     calm, rough = Counter[object](), Counter[object]()
     for number in range(20):
         race(ports, f"/calm-{number}", 50, 1, calm)
@@ -153,43 +146,22 @@ def check(nodes: Sequence[Process], ports: Sequence[int], seconds: float) -> boo
     return is_calm and not calm["wrong"] + rough["wrong"] and 0 <= final - steps[200] <= unknown
 
 
-def compare(nodes: Sequence[Process], ports: Sequence[int], turns: int) -> None:
-    """Print the cost of a conditional PUT beside that of a plain one."""
-    costs: dict[str, list[tuple[float, float]]] = {"plain": [], "conditional": []}
-    for turn in range(-2, turns):
-        for kind in sorted(costs, reverse=bool(turn % 2)):
-            spec = Spec(list(ports), "PUT", f"{BUCKET}/", 32, 4 * KIB, 1.0, f"{kind}{turn}")
-            spec.headers = ABSENT if kind == "conditional" else {}
-            ran = load(spec, nodes, name=f"PUT, {kind},", count=False)
-            if turn >= 0:
-                costs[kind].append((ran.cpu_us, ran.result.p50))
-    pairs = list(zip(costs["plain"], costs["conditional"], strict=True))
-    cpu, wait = (statistics.median(b[at] / a[at] for a, b in pairs) for at in (0, 1))
-    print(f"A conditional PUT takes {cpu:.2f} times the CPU and {wait:.2f} times the median wait.")
-
-
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--seconds", type=float, default=60.0, help="length of parts 3 and 4")
-    parser.add_argument("--turns", type=int, default=10, help="pairs of turns in part 1")
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=float, default=60.0, help="length of parts 2 and 3")
     parser.add_argument("--versioning", action="store_true", help="keep all versions")
+    # Earlier releases also measured the cost here. `bench/s3.py` does that.
+    parser.add_argument("--turns", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    ports = [free_port() for _ in range(3)]
-    with tempfile.TemporaryDirectory(prefix="dynamo-conditions-") as name:
-        nodes = start_nodes(Path(name), s3_ports=ports)
-        try:
-            ask(ports, 0, "PUT", "")
-            if arguments.versioning:
-                md5 = base64.b64encode(hashlib.md5(VERSIONING).digest()).decode()
-                ask(ports, 0, "PUT", "?versioning", VERSIONING, {"Content-MD5": md5})
-            if arguments.turns:
-                compare(nodes, ports, arguments.turns)
-            is_right = check(nodes, ports, arguments.seconds)
-            for node in () if is_right else nodes:
-                say(node.log.read_text()[-1000:])
-        finally:
-            stop_all(nodes)
+    with running_cluster(s3=True) as cluster:
+        ports = cluster.s3_ports
+        ask(ports, 0, "PUT", "")
+        if arguments.versioning:
+            md5 = base64.b64encode(hashlib.md5(VERSIONING).digest()).decode()
+            ask(ports, 0, "PUT", "?versioning", VERSIONING, {"Content-MD5": md5})
+        is_right = check(cluster.nodes, ports, arguments.seconds)
+        for node in () if is_right else cluster.nodes:
+            say(node.log.read_text()[-1000:])
     sys.exit(0 if is_right else "Some answers were wrong.")
 
 

@@ -1,6 +1,4 @@
-"""Measures what clients notice when two of five nodes are killed and started again.
-
-    python -m tests.soak.failover [--seconds 10] [--page docs/BENCHMARKS.md]
+"""Checks that no request fails while two of five nodes are killed and started again.
 
 Eight clients store objects of 4 KiB and eight clients read them (N=3, R=2, W=2, profile lan). They
 only talk to the three nodes that stay. First all five nodes run. Then, under the same load, one
@@ -11,55 +9,32 @@ have them.
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
-import signal
-import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Sequence
-from dataclasses import asdict
-from pathlib import Path
 from typing import Any
 
-from bench.harness.clients import Spec
-from bench.harness.nodes import Process, start_nodes, stop_all
-from bench.harness.report import publish
+from bench.harness.clients import Result, Spec, finish_clients, start_clients
+from bench.harness.clusters import running_cluster
+from bench.harness.nodes import Process, wait_until
+from bench.harness.report import format_table, make_parser, publish
 
 CLIENTS = 8
-SIZE = 4096
 SAMPLE = 200
 HANDOFF_S = 300.0
 PATH = "/v1/buckets/failover/objects/"
-CLIENTS_FILE = Path(__file__).resolve().parents[2] / "bench" / "harness" / "clients.py"
 
 
 def start_load(nodes: Sequence[Process], method: str, seconds: float, **more: Any) -> Any:
-    """Start the clients in another process. `more` has further fields of the `Spec`."""
-    spec = Spec(
-        ports=[n.port for n in nodes],
-        method=method,
-        path=PATH,
-        clients=CLIENTS,
-        size=SIZE,
-        seconds=seconds,
-        **more,
-    )
-    command = [sys.executable, str(CLIENTS_FILE), json.dumps(asdict(spec))]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-
-
-def result(load: Any) -> dict[str, Any]:
-    """Wait for the clients to finish, and return their results."""
-    found: dict[str, Any] = json.loads(load.communicate()[0])
-    return found
+    """Start the clients. `more` has further fields of their `Spec`."""
+    ports = [node.port for node in nodes]
+    return start_clients(Spec(ports, PATH, method, CLIENTS, seconds=seconds, **more))
 
 
 def phase(
     nodes: Sequence[Process], name: str, stored: list[Any], seconds: float, kills: Sequence[Process]
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, Result]:
     """Run the load for some seconds, and kill the nodes in `kills` one after the other."""
     loads = {
         "PUT": start_load(nodes, "PUT", seconds, prefix=name),
@@ -68,25 +43,13 @@ def phase(
     for victim in kills:
         time.sleep(seconds / 3)
         victim.kill()
-    return {method: result(load) for method, load in loads.items()}
+    return {method: finish_clients(load) for method, load in loads.items()}
 
 
-def hints(nodes: Sequence[Process]) -> int:
-    """Return how many hints the live nodes hold together."""
-    members = json.loads(nodes[0].ask("GET", "/v1/cluster")[1])["members"]
-    return sum(m["hints"] for m in members if m["liveness"] == "alive")
-
-
-def wait_for_handoff(nodes: Sequence[Process], count: int) -> float:
-    """Wait until all members are alive and no node holds a hint. Return how many seconds it
-    took."""
-    began = time.monotonic()
-    while time.monotonic() < began + HANDOFF_S:
-        members = json.loads(nodes[0].ask("GET", "/v1/cluster")[1])["members"]
-        if sum(m["liveness"] == "alive" for m in members) == count and not hints(nodes):
-            return time.monotonic() - began
-        time.sleep(0.2)
-    raise SystemExit(f"There are still {hints(nodes)} hints after {HANDOFF_S:.0f} s.")
+def is_handed_off(nodes: Sequence[Process]) -> bool:
+    """Return True if all members are alive, and none holds a hint."""
+    members = json.loads(nodes[0].require("GET", "/v1/cluster"))["members"]
+    return sum(m["liveness"] == "alive" and not m["hints"] for m in members) == len(nodes)
 
 
 def on_all_owners(nodes: Sequence[Process], each: int) -> int:
@@ -104,56 +67,40 @@ def on_all_owners(nodes: Sequence[Process], each: int) -> int:
     return whole
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--seconds", type=float, default=10.0, help="length of each phase")
-    parser.add_argument("--page", type=Path, help="also put the table into this page")
-    arguments = parser.parse_args()
-    seconds = arguments.seconds
-    with tempfile.TemporaryDirectory(prefix="failover-") as folder:
-        nodes = start_nodes(Path(folder), 5)
-        stay, victims = nodes[:3], nodes[3:]
-        try:
-            nodes[0].ask("PUT", "/v1/buckets/failover")
-            warm = result(start_load(stay, "PUT", seconds / 2, prefix="warm"))
-            stored = [("warm", CLIENTS, warm["each"])]
-            before = phase(stay, "before", stored, seconds, ())
-            during = phase(stay, "during", stored, seconds, victims)
-            left = hints(nodes)
-            for victim in victims:
-                victim.restart()
-            took = wait_for_handoff(nodes, 5)
-            whole = on_all_owners(nodes, during["PUT"]["each"])
-        finally:
-            stop_all(nodes)
-    rest = (
-        f"{left} hints were handed off within {took:.1f} s of the restart; of {SAMPLE} objects\n"
-        f"put meanwhile, {whole} are on all three owners, equal."
-    )
-    publish(f"{table(before, during)}\n\n{rest}", arguments.page, "failover")
-
-
-def table(before: dict[str, Any], during: dict[str, Any]) -> str:
+def describe(before: dict[str, Result], during: dict[str, Result]) -> str:
     """Return a table of what the clients saw before and during the kills."""
     rows = [
-        "| load, 8 clients | | ops/s | p50 ms | p99 ms | longest ms | errors | p99 to before |",
-        "| --- | --- | --- | --- | --- | --- | --- | --- |",
+        [method, name, found.operations, found.errors, f"{found.p99:.0f}", f"{found.longest:.0f}"]
+        for method in ("PUT", "GET")
+        for name, found in (("all alive", before[method]), ("two killed", during[method]))
     ]
-    for method in ("PUT", "GET"):
-        for name, found in (("all alive", before[method]), ("two killed", during[method])):
-            ratio = found["p99"] / before[method]["p99"]
-            if found["errors"]:
-                print(
-                    f"{found['errors']} errors, the first: {found['first_error']}", file=sys.stderr
-                )
-            rows.append(
-                f"| {method} 4 KiB | {name} | {found['operations'] / found['seconds']:.0f} "
-                f"| {found['p50']:.1f} | {found['p99']:.1f} | {found['longest']:.0f} "
-                f"| {found['errors']} | {ratio:.1f} |"
-            )
-    return "\n".join(rows)
+    head = [f"4 KiB, {CLIENTS} clients each", "", "answered", "failed", "p99 ms", "longest ms"]
+    return format_table(head, rows, labels=2)
+
+
+def main() -> None:
+    parser = make_parser(__doc__)
+    parser.add_argument("--seconds", type=float, default=10.0, help="length of each phase")
+    arguments = parser.parse_args()
+    seconds = arguments.seconds
+    with running_cluster(5) as cluster:
+        nodes, stay, victims = cluster.nodes, cluster.nodes[:3], cluster.nodes[3:]
+        cluster.add_bucket("failover")
+        warm = finish_clients(start_load(stay, "PUT", seconds / 2, prefix="warm"))
+        stored = [("warm", CLIENTS, warm.each)]
+        before = phase(stay, "before", stored, seconds, ())
+        during = phase(stay, "during", stored, seconds, victims)
+        publish(describe(before, during), arguments.page, "failover")
+        for result in (*before.values(), *during.values()):
+            if result.errors:
+                raise SystemExit(f"A request has failed: {result.first_error}")
+        for victim in victims:
+            victim.restart()
+        wait_until("all hints are handed off", lambda: is_handed_off(nodes), HANDOFF_S)
+        lacking = SAMPLE - on_all_owners(nodes, during["PUT"].each)
+        if lacking:
+            raise SystemExit(f"{lacking} of {SAMPLE} objects are not equal on all their owners.")
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     main()

@@ -1,6 +1,4 @@
-"""Measures how a cluster grows and shrinks while clients keep it as busy as they can.
-
-    python -m tests.soak.grow [--objects 20000] [--clients 16] [--page PAGE]
+"""Checks how a cluster grows and shrinks while clients keep it as busy as they can.
 
 Three nodes on loopback hold objects of 4 KiB in a strict bucket. Clients store new objects, each
 the next one as soon as the last is answered. Meanwhile a fourth node joins, and then one of the
@@ -13,9 +11,7 @@ if a change took too long or slowed down clients too much.
 from __future__ import annotations
 
 import argparse
-import signal
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -24,8 +20,9 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness.clients import body_of, filler
+from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import stop_all
-from bench.harness.report import publish
+from bench.harness.report import make_parser, publish
 from tests.soak.changes import Cluster, Stuck
 from tests.soak.harness.strict import GROUP, Client, Found, Load
 
@@ -212,7 +209,7 @@ def run(folder: Path, arguments: argparse.Namespace) -> tuple[str, bool]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = make_parser(__doc__)
     parser.add_argument("--objects", type=int, default=20_000)
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--quiet", type=float, default=15.0, help="seconds of load before a change")
@@ -220,15 +217,13 @@ def main() -> None:
     parser.add_argument(
         "--unverified", action="store_true", help="do not read all again at the end"
     )
-    parser.add_argument("--page", type=Path, help="also put the report into this page")
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="grow-") as folder:
-        text, wrong = run(Path(folder), arguments)
+    with scratch_folder() as folder:
+        text, wrong = run(folder, arguments)
     publish(text, arguments.page, "grow")
     if wrong:
         sys.exit(1)
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     main()

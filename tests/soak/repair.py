@@ -1,6 +1,4 @@
-"""Measures how three real nodes recover from a lost disk, missed writes and damaged files.
-
-    python -m tests.soak.repair [lost] [diverged] [flips] [deletes] [--objects 100000] [--page PAGE]
+"""Checks that three real nodes recover from a lost disk, missed writes and damaged files.
 
 There are four parts. Without a name, all of them run:
 
@@ -16,25 +14,21 @@ There are four parts. Without a name, all of them run:
 
 from __future__ import annotations
 
-import argparse
 import json
 import re
 import shutil
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import lmdb
 
-from bench.harness.clients import Spec, body_of, filler
-from bench.harness.nodes import Process, metric, start_nodes, stop_all
-from bench.harness.report import publish
-from tests.soak.failover import CLIENTS_FILE, result
+from bench.harness.clients import Result, Spec, body_of, filler, finish_clients, start_clients
+from bench.harness.clusters import scratch_folder
+from bench.harness.nodes import Process, metric, start_nodes, stop_all, wait_until
+from bench.harness.report import make_parser, publish
 
 N = 3
 CLIENTS = 8
@@ -51,21 +45,13 @@ equal after the next round."""
 def load(nodes: Sequence[Process], method: str, seconds: float, **more: Any) -> Any:
     """Start the clients in another process, with objects of 1 KiB."""
     ports = [node.port for node in nodes]
-    spec = Spec(ports, method, KEYS, clients=CLIENTS, size=1024, seconds=seconds, **more)
-    command = [sys.executable, str(CLIENTS_FILE), json.dumps(asdict(spec))]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    return start_clients(Spec(ports, KEYS, method, CLIENTS, 1024, seconds, **more))
 
 
 def until(
     what: str, holds: Callable[[], bool], seconds: float = WAIT_S, step: float = 0.5
 ) -> float:
-    """Wait until `holds()` is true. Return how many seconds it took."""
-    began = time.monotonic()
-    while not holds():
-        if time.monotonic() > began + seconds:
-            raise SystemExit(f"Not within {seconds:.0f} s: {what}")
-        time.sleep(step)
-    return time.monotonic() - began
+    return wait_until(what, holds, seconds, step)
 
 
 def ready(nodes: Sequence[Process]) -> bool:
@@ -114,12 +100,12 @@ def put(node: Process, key: str, size: int) -> None:
         raise SystemExit(f"{key} cannot be put: {status} {body[:200]!r}")
 
 
-def lost(folder: Path, objects: int) -> str:
+def lost(folder: Path, objects: int) -> tuple[str, bool]:
     nodes = start_nodes(folder, N, OFTEN)
     try:
         nodes[0].ask("PUT", BUCKET)
-        warm = result(load(nodes, "PUT", 0, prefix="warm", requests=objects))
-        stored = [("warm", CLIENTS, warm["each"])]
+        warm = finish_clients(load(nodes, "PUT", 0, prefix="warm", requests=objects))
+        stored = [("warm", CLIENTS, warm.each)]
         stay, victim = nodes[:2], nodes[2]
         before = phase(stay, stored, 20.0, "before")
         victim.kill()
@@ -135,12 +121,12 @@ def lost(folder: Path, objects: int) -> str:
             lambda: bool(member(victim, victim.name).get("refill")),
             60,
         )
-        during = {m: result(one) for m, one in zip(("GET", "PUT"), loads, strict=True)}
+        during = {m: finish_clients(one) for m, one in zip(("GET", "PUT"), loads, strict=True)}
         until(
             "the node has recovered its data", lambda: not member(victim, victim.name).get("refill")
         )
         took = time.monotonic() - began
-        until("nobody holds hints", lambda: sum(m_hints(nodes)) == 0)
+        until("nobody holds hints", lambda: sum(count_hints(nodes)) == 0)
         until("all are equal", lambda: equal(nodes), step=2.0)
     finally:
         stop_all(nodes)
@@ -153,32 +139,32 @@ def lost(folder: Path, objects: int) -> str:
     for method in ("GET", "PUT"):
         a, b = before[method], during[method]
         rows.append(
-            f"{method} 1 KiB, 8 clients: p99 {a['p99']:.1f} ms before, {b['p99']:.1f} ms meanwhile "
-            f"({b['p99'] / a['p99']:.2f} times), errors {b['errors']} {b['first_error'][:120]}"
+            f"{method} 1 KiB, 8 clients: p99 {a.p99:.1f} ms before, {b.p99:.1f} ms meanwhile "
+            f"({b.p99 / a.p99:.2f} times), errors {b.errors} {b.first_error[:120]}"
         )
-    return "\n".join(rows)
+    return "\n".join(rows), same and not any(result.errors for result in during.values())
 
 
 def phase(
     nodes: Sequence[Process], stored: list[Any], seconds: float, prefix: str
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, Result]:
     loads = {
         "GET": load(nodes, "GET", seconds, stored=stored),
         "PUT": load(nodes, "PUT", seconds, prefix=prefix),
     }
-    return {method: result(one) for method, one in loads.items()}
+    return {method: finish_clients(one) for method, one in loads.items()}
 
 
-def m_hints(nodes: Sequence[Process]) -> list[int]:
+def count_hints(nodes: Sequence[Process]) -> list[int]:
     members = json.loads(nodes[0].ask("GET", "/v1/cluster")[1])["members"]
     return [m["hints"] for m in members]
 
 
-def diverged(folder: Path, objects: int) -> str:
+def diverged(folder: Path, objects: int) -> tuple[str, bool]:
     nodes = start_nodes(folder, N, OFTEN)
     try:
         nodes[0].ask("PUT", BUCKET)
-        result(load(nodes, "PUT", 0, prefix="warm", requests=objects))
+        finish_clients(load(nodes, "PUT", 0, prefix="warm", requests=objects))
         until("all are equal", lambda: equal(nodes), step=2.0)
         nodes[2].stop()
         for number in range(100):
@@ -196,15 +182,16 @@ def diverged(folder: Path, objects: int) -> str:
         stop_all(nodes)
     first, *others = [table(node, "records") for node in nodes]
     same = all(other == first for other in others)
-    return (
+    text = (
         f"{hints} hints removed; equal {took:.1f} s after all were ready, byte-equal: "
         f"{'yes' if same else 'NO'}. Over the three nodes {repaired:.0f} copies were mended, "
         f"{read:.0f} records read and {listed:.0f} fingerprints listed, of {len(first)} keys "
         f"({100 * read / len(first):.2f} % and {100 * listed / len(first):.2f} %)."
     )
+    return text, same
 
 
-def flips(folder: Path, objects: int) -> str:
+def flips(folder: Path, objects: int) -> tuple[str, bool]:
     nodes = start_nodes(
         folder, N, "repair: {scrub_interval: 5.0, scrub_bytes_per_second: 67108864}\n"
     )
@@ -247,12 +234,13 @@ def flips(folder: Path, objects: int) -> str:
     finally:
         stop_all(nodes)
     whole = sum(file.exists() for file in files)
-    return (
+    text = (
         f"{flipped} records and {len(files)} chunk files flipped; {len(sizes) * N} GETs through "
         f"all nodes: {wrong} with wrong bytes, {failed} failed. After a scrub {alone} of "
         f"{len(sizes)} objects are right at R=1 there, {whole} of {len(files)} chunk files back. "
         + ", ".join(corrupt)
     )
+    return text, (wrong, failed, alone, whole) == (0, 0, len(sizes), len(files))
 
 
 def flip_records(node: Process, keys: Sequence[str], size: int) -> int:
@@ -272,7 +260,7 @@ def flip_records(node: Process, keys: Sequence[str], size: int) -> int:
     return flipped
 
 
-def deletes(folder: Path, objects: int) -> str:
+def deletes(folder: Path, objects: int) -> tuple[str, bool]:
     nodes = start_nodes(folder, N, "repair: {interval: 5.0}\n")
     keys = [f"gone/{number}" for number in range(DELETED)]
     try:
@@ -294,26 +282,30 @@ def deletes(folder: Path, objects: int) -> str:
     finally:
         stop_all(nodes)
     left = sum(len(table(node, "records")) for node in nodes)
-    return (
+    text = (
         f"{DELETED} deleted while a node was away; 90 s later {kept:.0f} tombstones on the first "
         f"node. After its return {returned} GETs found one, and {took:.0f} s after a first look at "
         f"all of them no tombstone was left: {left} records on the three disks."
     )
+    return text, not (returned or left)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = make_parser(__doc__)
     parts = {"lost": lost, "diverged": diverged, "flips": flips, "deletes": deletes}
     parser.add_argument("parts", nargs="*", choices=[*parts, []], help="all, if none is named")
     parser.add_argument("--objects", type=int, default=100_000)
-    parser.add_argument("--page", type=Path, help="also put the report into this page")
     arguments = parser.parse_args()
-    told = []
+    told, failed = [], []
     for name in arguments.parts or parts:
-        with tempfile.TemporaryDirectory(prefix=f"repair-{name}-") as folder:
-            told.append(f"**{name}.** {parts[name](Path(folder), arguments.objects)}")
+        with scratch_folder() as folder:
+            text, is_right = parts[name](folder, arguments.objects)
+        told.append(f"**{name}.** {text}")
+        failed += [] if is_right else [name]
         print(told[-1], file=sys.stderr)
     publish("\n\n".join(told), arguments.page, "repair")
+    if failed:
+        raise SystemExit(f"Not all was repaired: {', '.join(failed)}.")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,5 @@
 """Freezes, kills and cuts off real nodes, and checks that every request takes effect once.
 
-    python -m tests.soak.sleeping [--seconds 300] [--nodes 4] [--ring] [--seed 1] [--folder FOLDER]
-
 A few clients store, delete, read and list the same few files through all nodes, over `/v1`, the
 form API and S3. They often give up early and go on through another node, and repeat some requests
 with an `Idempotency-Key`. Others delete whole buckets and make them again at once.
@@ -10,8 +8,8 @@ Meanwhile nodes stand still for up to 30 s, are killed, and have their connectio
 relay. With `--ring`, nodes also leave, and others join. In the end all faults are over, and every
 file is read and listed through every node.
 
-`tests/soak/harness/answers.py` has the rules by which each answer is judged. The exit status is 1 if an answer
-was wrong. Then the whole history of the file is printed too.
+`tests/soak/harness/answers.py` has the rules by which each answer is judged. The exit status is 1
+if an answer was wrong. Then the whole history of the file is printed too.
 """
 
 from __future__ import annotations
@@ -20,9 +18,7 @@ import argparse
 import asyncio
 import json
 import random
-import signal
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Coroutine, Sequence
@@ -30,6 +26,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import Process, free_port, launch, stop_all
 from tests.soak.harness.answers import Answer, Http, Write, find_errors
 from tests.soak.harness.relay import Relay
@@ -441,15 +438,15 @@ async def attack(run: Run, given: argparse.Namespace) -> Counter[str]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=300.0, help="how long the faults last")
     parser.add_argument("--nodes", type=int, default=4)
     parser.add_argument("--ring", action="store_true", help="let nodes leave and join as well")
     parser.add_argument("--seed", type=int, default=1, help="draws other faults and requests")
     parser.add_argument("--folder", type=Path, help="an empty folder that keeps data and logs")
     given = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="sleeping-") as made:
-        run = Run(given.folder or Path(made), random.Random(given.seed))
+    with scratch_folder() as made:
+        run = Run(given.folder or made, random.Random(given.seed))
         try:
             faults = asyncio.run(attack(run, given))
         finally:
@@ -463,5 +460,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     main()

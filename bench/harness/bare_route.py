@@ -1,6 +1,6 @@
-"""A minimal Klein server, whose CPU time per request is the unit in `bench/load.py`.
+"""A minimal Klein server, with whose CPU time per request that of the nodes is compared.
 
-    python -m bench.harness.unit PORT
+    python -m bench.harness.bare_route PORT
 
 Its only route reads the request's body and returns 4 KiB. Like a node, it writes no access log.
 """

@@ -1,0 +1,124 @@
+"""Measures what a load costs the nodes, and compares such costs.
+
+The cost is the CPU time of all nodes, user and system, for each answered request. It includes what
+follows the answer, such as the third copy.
+
+The speed of a machine drifts by a quarter within minutes. So loads that are compared take short
+turns, and each pair of turns gives a ratio.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import statistics
+import sys
+import time
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, TypeVar
+
+from bench.harness.clients import Result, Spec, finish_clients, start_clients
+from bench.harness.nodes import Process, busy_seconds, free_port
+from bench.harness.report import say
+
+SETTLE_S = 0.25
+"""Seconds after the last answer in which the nodes finish their work."""
+
+OTHERS_MAX = 0.1
+"""If other programs take a larger part of the machine's CPU time, a load says so."""
+
+RATE_SHARE = 0.5
+"""The usual fixed rate, as a part of the rate that 32 waiting clients reach."""
+
+K = TypeVar("K", bound=Hashable)
+
+
+@dataclass(frozen=True)
+class Cost:
+    """What the clients of a load saw, and the microseconds of CPU time for each request."""
+
+    result: Result
+    cpu_us: float
+
+
+def measure_load(spec: Spec, nodes: Sequence[Process]) -> Cost:
+    """Run the clients against the nodes. End the program if a request fails."""
+    began, busy, own = time.monotonic(), busy_seconds(), sum(os.times()[:4])
+    before = sum(node.cpu() for node in nodes)
+    result = finish_clients(start_clients(spec))
+    time.sleep(SETTLE_S)
+    cpu = sum(node.cpu() for node in nodes) - before
+    if result.errors or not result.operations:
+        raise SystemExit(f"{result.errors} requests failed, the first: {result.first_error}")
+    others = busy_seconds() - busy - cpu - (sum(os.times()[:4]) - own)
+    share = others / (time.monotonic() - began) / (os.cpu_count() or 1)
+    note = f"; other programs took {share:.0%} of the machine" if share > OTHERS_MAX else ""
+    say(f"  {spec.method} {spec.path}: {result.rate:.0f} a second{note}")
+    return Cost(result, cpu / result.operations * 1e6)
+
+
+class Workload:
+    """Clients that store new objects and read them again. `spec` has what their loads share."""
+
+    def __init__(self, nodes: Sequence[Process], spec: Spec) -> None:
+        self.nodes, self._spec = nodes, spec
+        self._stored: list[tuple[str, int, int]] = []
+
+    def run(self, method: str, seconds: float, **changes: Any) -> Cost:
+        """PUT new objects, or GET random ones. `changes` are further fields of the `Spec`."""
+        spec = replace(self._spec, method=method, seconds=seconds, **changes)
+        spec.prefix, spec.stored = f"{spec.prefix}{len(self._stored)}", self._stored
+        cost = measure_load(spec, self.nodes)
+        if method == "PUT":
+            self._stored.append((spec.prefix, spec.clients, cost.result.each))
+        return cost
+
+
+def take_turns(loads: Mapping[K, Callable[[], Cost]], turns: int) -> dict[K, list[Cost]]:
+    """Run each load so many times, in the order A B B A A B. Return the costs of each."""
+    costs: dict[K, list[Cost]] = {name: [] for name in loads}
+    for turn in range(turns):
+        for name in reversed(list(loads)) if turn % 2 else loads:
+            costs[name].append(loads[name]())
+    return costs
+
+
+def mean_us(costs: Sequence[Cost]) -> float:
+    """Return the mean CPU time of a request, in microseconds."""
+    return statistics.fmean(cost.cpu_us for cost in costs)
+
+
+def cpu_ratio(costs: Sequence[Cost], base: Sequence[Cost]) -> tuple[float, float]:
+    """Return the mean ratio of the CPU times of all pairs of turns, and its standard error.
+
+    The true ratio is most likely within twice that error.
+    """
+    logs = [math.log(cost.cpu_us / other.cpu_us) for cost, other in zip(costs, base, strict=True)]
+    mean = math.exp(statistics.fmean(logs))
+    if len(logs) < 2:
+        return mean, math.nan
+    return mean, mean * statistics.stdev(logs) / math.sqrt(len(logs))
+
+
+def format_ratio(costs: Sequence[Cost], base: Sequence[Cost]) -> str:
+    """Return `cpu_ratio` for a table."""
+    return "{:.2f} ± {:.2f}".format(*cpu_ratio(costs, base))
+
+
+def measure_bare_route(folder: Path, seconds: float) -> float:
+    """Return the microseconds that a request to a bare Klein route costs, with 32 clients.
+
+    As a multiple of this, costs on different machines can be compared.
+    """
+    port = free_port()
+    command = [sys.executable, "-m", "bench.harness.bare_route", str(port)]
+    server = Process("bare-route", command, port, folder)
+    try:
+        server.wait("/", [405])
+        workload = Workload([server], Spec([port], "/"))
+        workload.run("POST", 1.0)
+        return workload.run("POST", seconds).cpu_us
+    finally:
+        server.stop()
