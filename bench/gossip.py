@@ -20,15 +20,20 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
+from typing import get_args
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import TWISTD, Process, free_port, stop_all
 from bench.harness.report import make_parser, publish, say, verdict
+from dynamo.kernel.gossip.swim.effects import Event
+from dynamo.kernel.gossip.udp import _WORDS
 
 UDP_HEADER_BYTES = 28
 PATIENCE_S = 60.0
-LINE = re.compile(r"^(\S+Z) \w+ +(\S+) (\w+): (.*)$")
-EVENTS = frozenset(("joined", "returned", "replaced", "suspected", "cleared", "failed", "left"))
+LINE = re.compile(r"^(\S+Z) \w+ +(\S+) ([a-z ]+) \(")
+EVENTS = {_WORDS.get(event, event): event for event in get_args(Event)}
+"""The events of membership, by the words that the log has for them."""
+
 MARKS = {
     "kill, all know": {"lan": 4.0, "local": 1.5},
     "start, all know": {"lan": 0.44, "local": 0.44},
@@ -60,8 +65,7 @@ class Node:
         """Kill the node with SIGKILL. Return the time of the signal."""
         at = time.time()
         assert self.process is not None
-        self.process._popen.send_signal(signal.SIGKILL)
-        self.process._popen.wait()
+        self.process.kill()
         self.process = None
         return at
 
@@ -73,7 +77,7 @@ class Node:
             found = LINE.match(line)
             if found and found[3] in EVENTS:
                 at = datetime.fromisoformat(found[1].replace("Z", "+00:00")).timestamp()
-                self.events.append((at, found[3], found[2]))
+                self.events.append((at, EVENTS[found[3]], found[2]))
         self._read = end
         return self.events
 
@@ -91,6 +95,7 @@ class Cluster:
                 f"listen: {{api: 127.0.0.1:{api}, cluster: 127.0.0.1:{cluster}}}\n"
                 f"cluster: {{name: bench, seeds: [127.0.0.1:{ports[0][1]}], partitions: 64}}\n"
                 f"gossip: {{profile: {profile}}}\n"
+                "log: {level: debug}\n"
             )
             self.nodes.append(Node(f"n{number}", folder, api, conf))
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import math
 import random
 import subprocess
 import sys
@@ -140,7 +141,8 @@ class Run:
         self.left = spec.requests or 1 << 62
         self.open = spec.clients
         self.finished = self.loop.create_future()
-        self.began = self.ended = self.until = 0.0
+        self.began = self.ended = 0.0
+        self.until = math.inf
         self.idle: deque[Client] = deque()
         self.due: deque[float] = deque()
         """The moments at which the requests fell due that wait for a client."""
@@ -151,9 +153,10 @@ class Run:
         clients = [Client(self, number) for number in range(spec.clients)]
         await asyncio.gather(*(client.connect() for client in clients))
         self.began = self.ended = self.loop.time()
-        self.until = self.began + (1e9 if spec.requests else spec.seconds)
         for client in clients:
             self.employ(client)
+        if not spec.requests:
+            self.until = self.began + spec.seconds
         if spec.rate:
             await self.let_requests_arrive()
         limit = LATE_S + (3600 * 6 if spec.requests else spec.seconds)
