@@ -65,7 +65,7 @@ INTENT = b"create"
 
 TURN = b"turn"
 """The id under which `Bucket.changes` has the stamp of the latest turn to change the bucket
-(`dynamo.kernel.coordinator.buckets.bucket_turns`)."""
+(`dynamo.kernel.coordinator.buckets.bucket_ballots`)."""
 
 _PROPERTIES = ""
 """Among the names of documents, this one stands for all other properties of a bucket."""

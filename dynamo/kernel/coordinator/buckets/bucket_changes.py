@@ -8,7 +8,7 @@ latest state of the bucket, derives the new state from it, and sends that to all
 If several clients create the same bucket at once, one of them must learn that it made the bucket.
 So a request first claims the bucket's next generation at one node, which grants it to one request
 only. Requests that change the same bucket take turns
-(`dynamo.kernel.coordinator.buckets.bucket_turns`).
+(`dynamo.kernel.coordinator.buckets.bucket_ballots`).
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from dynamo.errors import (
     Replaced,
     TooLarge,
 )
+from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketTurns, Derive
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
-from dynamo.kernel.coordinator.buckets.bucket_turns import BucketTurns, Derive
 from dynamo.kernel.coordinator.client_left import never_leaves, require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList
 
 from dynamo.errors import BadRequest, NotReady, PeerUnreachable
-from dynamo.kernel.coordinator.buckets.bucket_turns import CLAIM_S
+from dynamo.kernel.coordinator.buckets.bucket_ballots import CLAIM_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketClaim
 from tests.support.cluster import TestCluster
