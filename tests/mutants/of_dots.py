@@ -24,8 +24,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.reservations:Reservations.reserve",
-                "self._open.setdefault(place, []).append(Open(actor, counter, write))",
-                "self._open.setdefault(place, [])",
+                "self._open.setdefault(record_id, []).append(Open(actor, counter, write))",
+                "self._open.setdefault(record_id, [])",
             ),
         ),
     ),

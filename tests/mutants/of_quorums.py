@@ -38,8 +38,8 @@ MUTANTS = (
         (
             Edit(
                 f"{READS}.counted",
-                "if n not in self.aside and all(a in self.records for a in self.awaiting[n])",
-                "if n not in self.aside",
+                " and all(a in self.records for a in self.awaiting[n])",
+                "",
             ),
         ),
     ),

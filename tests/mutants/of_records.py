@@ -127,8 +127,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.writes:WriteCoordinator._store",
-                "context, lacked = order.context, self.owners_with_missed_writes(*place)",
-                "context, lacked = None, self.owners_with_missed_writes(*place)",
+                "context = order.context",
+                "context = None",
             ),
             Edit(
                 "dynamo.kernel.coordinator.writes:WriteCoordinator._reserve",

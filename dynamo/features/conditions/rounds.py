@@ -62,9 +62,9 @@ class Round:
         self._preferences, self._pace = replicas.preferences, replicas.reader.lateness
         self._until = until
         self.blank, self.quorum, self.since = blank, quorum, since
-        self.place = (blank.bucket_id, blank.key)
+        self.record_id = (blank.bucket_id, blank.key)
         self._layout = replication.view.layout
-        self._owners = self._preferences.preference_list(*self.place, quorum.copies, True)
+        self._owners = self._preferences.preference_list(*self.record_id, quorum.copies, True)
         self._voters: dict[str, PeerReply] = {}
         """The last replies of the owners. Those that have answered are asked first again."""
         self.copies: dict[str, Record] = {}
@@ -76,7 +76,7 @@ class Round:
     async def prepare(self) -> Proposal | None:
         """Get the promises of a majority. Return the proposal that must be completed first, if
         any."""
-        view, op = self._replication.view, Prepare(*self.place, self.blank.ballot)
+        view, op = self._replication.view, Prepare(*self.record_id, self.blank.ballot)
         await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
         accepted = []
         for name, reply in self._voters.items():
@@ -99,7 +99,9 @@ class Round:
 
         async def read(holders: tuple[str, ...]) -> PeerReply:
             for name in holders:
-                hinted = await self._replication.view.replica(name).call(Read(*self.place, False))
+                hinted = await self._replication.view.replica(name).call(
+                    Read(*self.record_id, False)
+                )
                 assert isinstance(hinted, ReadReply)
                 self._hinted[name] = hinted.record
             return reply
@@ -143,11 +145,11 @@ class Round:
 
     def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
         """Send a record to its present owners, of which a majority must store it."""
-        place, quorum = (self.blank.bucket_id, key), self.quorum
-        preference = self._preferences.preference_list(*place, quorum.copies, True)
+        record_id, quorum = (self.blank.bucket_id, key), self.quorum
+        preference = self._preferences.preference_list(*record_id, quorum.copies, True)
         most = max(needed for _, needed in preference.majorities.groups)
         if quorum.w < most:  # The ring has grown since the request began.
             quorum = attrs.evolve(quorum, w=most)
-        spread = ReplicaFanOut(self._replication, place, quorum, preference, self.since)
+        spread = ReplicaFanOut(self._replication, record_id, quorum, preference, self.since)
         spread.start(record)
         return spread

@@ -41,6 +41,7 @@ from dynamo.kernel.model.record import (
     REPLACED_MAX,
     Context,
     Record,
+    RecordId,
     Version,
     make_draft,
 )
@@ -87,7 +88,7 @@ class ConditionalWriter:
 
     replicas: Replicas
     _ballots: BallotClock = attrs.field(factory=BallotClock)
-    _turns: KeyLocks = attrs.field(factory=KeyLocks)
+    _locks: KeyLocks = attrs.field(factory=KeyLocks)
 
     def is_offered(self, bucket: Bucket) -> bool:
         """Return True if writes to this bucket can have a condition."""
@@ -124,14 +125,14 @@ class ConditionalWriter:
         replicas, (bucket, quorum) = self.replicas, self._settings(order)
         earlier = EARLIER_TRY_MS << LOGICAL_BITS if order.attempt.is_retry else 0
         request = _Request(order, draft, replicas.stamp() - earlier)
-        place = (bucket.bucket_id, order.key.encode())
+        record_id = (bucket.bucket_id, order.key.encode())
         until = replicas.clock.seconds() + quorum.timeout
         await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
-        async with self._turns.of(place):
+        async with self._locks.of(record_id):
             require_client(order.client_left)
             if replicas.clock.seconds() < until and self._fails_here(order, bucket):
                 await self._refuse_by_read(order, bucket, quorum)
-            return await self._run(place, quorum, until, lambda one: self._go_on(request, one))
+            return await self._run(record_id, quorum, until, lambda one: self._go_on(request, one))
 
     async def close(self, proposal: Proposal) -> int:
         """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
@@ -148,15 +149,15 @@ class ConditionalWriter:
             await one.decide(one.blank)
             return one.blank.ballot
 
-        place = (proposal.bucket_id, proposal.key)
+        record_id = (proposal.bucket_id, proposal.key)
         self._ballots.observe(replicas.wall_ms(), proposal.ballot)
-        async with self._turns.of(place):
+        async with self._locks.of(record_id):
             until = replicas.clock.seconds() + quorum.timeout
-            return await self._run(place, quorum, until, decide_nothing)
+            return await self._run(record_id, quorum, until, decide_nothing)
 
     async def _run(
         self,
-        place: tuple[bytes, bytes],
+        record_id: RecordId,
         quorum: QuorumOptions,
         until: float,
         go_on: Callable[[Round], Awaitable[T]],
@@ -165,7 +166,7 @@ class ConditionalWriter:
         lost."""
         replicas, in_flight, losses = self.replicas, self.replicas.in_flight, 0
         while replicas.clock.seconds() < until:
-            blank = Proposal(*place, self._ballots.next(replicas.wall_ms()))
+            blank = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
             since = in_flight.enter()
             try:
                 one = Round(replicas, blank, quorum, since, until)
@@ -292,18 +293,21 @@ class ConditionalWriter:
     async def _confirm(self, one: Round) -> None:
         """Return when a majority has the record that the round has found."""
         await self.replicas.write_back.confirm(
-            one.place, one.known, one.copies, one.quorum, one.since
+            one.record_id, one.known, one.copies, one.quorum, one.since
         )
 
     # Refusing by a read. That disturbs no round of another node.
 
     def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
         """Return True if the condition does not hold for this node's copy of the file."""
-        records, place = self.replicas.replication.records, (bucket.bucket_id, order.key.encode())
+        records, record_id = (
+            self.replicas.replication.records,
+            (bucket.bucket_id, order.key.encode()),
+        )
         if versioning_of(bucket.properties):
             return True  # The file's own record does not tell, so a read has to.
         try:
-            mine = records.read_if_loaded(*place)
+            mine = records.read_if_loaded(*record_id)
         except Corrupt:
             return False
         return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None
@@ -317,13 +321,13 @@ class ConditionalWriter:
         if versioning_of(bucket.properties):
             refusal = order.condition(_current(await self._newest(bucket, order.key, quorum)))
         else:
-            place = (bucket.bucket_id, order.key.encode())
+            record_id = (bucket.bucket_id, order.key.encode())
             with self.replicas.in_flight.work() as since:
-                found = await self.replicas.reader.read(*place, self._for_reads(quorum), False)
+                found = await self.replicas.reader.read(*record_id, self._for_reads(quorum), False)
                 refusal = order.condition(next(iter(found.record.siblings()), None))
                 if refusal is not None:
                     await self.replicas.write_back.confirm(
-                        place, found.record, found.records, quorum, since
+                        record_id, found.record, found.records, quorum, since
                     )
         if refusal is not None:
             raise _error(refusal, bucket, order)

@@ -51,7 +51,7 @@ def cluster_wrapping_key(sealing_key: bytes) -> bytes:
 
 
 def crypt_from(content_key: bytes, nonce: bytes, offset: int = 0) -> Crypt:
-    """Return what encrypts or decrypts a content from the byte `offset` on."""
+    """Return a function that encrypts or decrypts a content from the byte `offset` on."""
     first = int.from_bytes(nonce + bytes(_BLOCK - NONCE_BYTES), "big") + offset // _BLOCK
     mode = modes.CTR(first.to_bytes(_BLOCK, "big"))
     crypt = Cipher(algorithms.AES(content_key), mode).encryptor().update

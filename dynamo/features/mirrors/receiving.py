@@ -268,8 +268,7 @@ class Receiver:
         return join_chunks(pieces, offer.part_list, members)
 
     def _now(self) -> int:
-        writer = self.coordinator.replicas.writer
-        return writer.hybrid.tick(writer.wall_ms())
+        return self.coordinator.replicas.stamp()
 
 
 async def write_record(

@@ -25,6 +25,7 @@ from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket_limits import BucketLimits
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.peers.chunk_keeper import ChunkKeeper
 from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.settings import Settings
@@ -48,23 +49,18 @@ def build_coordinator(
     view, clock, records, rng = cluster.view, env.reactor, storage.records, env.dice()
     defaults, secrets = defaults_of(settings), settings.cluster.listed_secrets
     preferences = PreferenceCache(view)
-    counted = env.metrics.operation_ended
-    shared: dict[str, Any] = {"view": view, "preferences": preferences, "clock": clock}
-    asking = {**shared, "counted": counted}
-    timing: dict[str, Any] = {"hybrid": storage.hybrid, "wall_ms": cluster.wall_ms}
-    reader = ReadCoordinator(
-        records=records, members_awaited=replica.read_dependencies.members_awaited, **asking
-    )
+    stamps, dependencies = StampClock(storage.hybrid, cluster.wall_ms), replica.read_dependencies
+    reader = ReadCoordinator(view, preferences, records, dependencies, clock, env.metrics)
     writer = WriteCoordinator(
-        replication=ReplicationContext(view, records, clock, counted, records.in_flight),
+        replication=ReplicationContext(view, records, clock, env.metrics, records.in_flight),
         preferences=preferences,
         reader=reader,
         reserver=replica.reserver,
-        owners_with_missed_writes=replica.read_dependencies.owners_with_missed_writes,
+        read_dependencies=dependencies,
         doubtful_buckets=storage.buckets.doubtful,
         is_listened=partial(_is_listened, seams, storage, cluster),
         older=cluster.older,
-        **timing,
+        stamps=stamps,
     )
     buckets = BucketCoordinator(
         view=view,
@@ -75,7 +71,7 @@ def build_coordinator(
         rng=rng,
         tell=env.journal.tell,
         older=cluster.older,
-        **timing,
+        stamps=stamps,
     )
     _answer(replica.local, writer, buckets)
     replicas = Replicas(buckets, writer, reader, rng)

@@ -55,8 +55,8 @@ class ClientRetries:
         record = await self._fetch(order, knowing)
         _require_newest(order, record)
         version = record.version_of(order.write)
-        place = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, place, order.quorum, preference, since)
+        record_id = (order.bucket_id, order.key)
+        spread = ReplicaFanOut(self.replication, record_id, order.quorum, preference, since)
         spread.start(record)
         await spread.answered
         node = node_of(version.actor) if version else self.replication.view.name

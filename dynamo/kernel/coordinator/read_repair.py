@@ -7,8 +7,6 @@ reached, the record is left to a later read.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -19,6 +17,7 @@ from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReplicaAnswers
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.wire import peer_messages
@@ -37,8 +36,7 @@ class ReadRepair:
     view: ClusterView
     preferences: PreferenceCache
     clock: IReactorTime
-    counted: Callable[[str, str], None]
-    """A function that counts an operation and its outcome in the metrics."""
+    metrics: Metrics
     in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     _under_way: int = 0
 
@@ -63,7 +61,7 @@ class ReadRepair:
             if name not in owners or known.has_same_versions(record):
                 continue
             if self._under_way >= UNDER_WAY_MAX:
-                self.counted("repair", "skipped")
+                self.metrics.operation_ended("repair", "skipped")
                 continue
             self._under_way += 1
             self.in_flight.enter(since)
@@ -79,9 +77,9 @@ class ReadRepair:
 
     def _mended(self, _: None) -> None:
         self._under_way -= 1
-        self.counted("repair", "ok")
+        self.metrics.operation_ended("repair", "ok")
 
     def _failed(self, failure: Failure) -> None:
         self._under_way -= 1
         failure.trap(DynamoError)
-        self.counted("repair", "failed")
+        self.metrics.operation_ended("repair", "failed")

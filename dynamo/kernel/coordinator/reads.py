@@ -28,7 +28,9 @@ from dynamo.errors import Corrupt, QuorumNotMet
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.record import EMPTY, Record, Version
+from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
@@ -68,13 +70,10 @@ class ReadCoordinator:
     preferences: PreferenceCache
     records: RecordStore
     """This node's own records."""
-    members_awaited: Callable[[bytes, bytes, bool], tuple[str, ...]]
-    """A function that names the members which must answer too before this node's own record counts.
-    Its arguments are the bucket id, the key, and True for a strict quorum
-    (`dynamo.kernel.peers.read_dependencies`)."""
+    read_dependencies: ReadDependencies
+    """Knows the members which must answer too before this node's own record counts."""
     clock: IReactorTime
-    counted: Callable[[str, str], None]
-    """A function that counts an operation and its outcome in the metrics."""
+    metrics: Metrics
     lateness: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -162,7 +161,7 @@ class QuorumRead(Poll[str, PeerReply]):
         replaces: bool = False,
     ) -> None:
         Poll.__init__(self, reader.clock, reader.lateness)
-        self._reader, self._place = reader, (bucket_id, key)
+        self._reader, self._record_id = reader, (bucket_id, key)
         self._quorum, self._replaces = quorum, replaces
         preference = reader.preferences.preference_list(bucket_id, key, quorum.n, quorum.strict)
         self._order = names = self._cheapest_first(preference)
@@ -232,7 +231,7 @@ class QuorumRead(Poll[str, PeerReply]):
         """Return the nodes that may have a copy, and have not sent one."""
         return [name for name in self._all if name not in self.tally.records]
 
-    def _ask_aside(self, awaiting: tuple[str, ...]) -> None:
+    def _ask_hint_holders(self, awaiting: tuple[str, ...]) -> None:
         """Ask nodes outside the preference list that keep hints for a replica.
 
         They are asked even if this node believes they are down, because the replica may know
@@ -240,8 +239,8 @@ class QuorumRead(Poll[str, PeerReply]):
         """
         view = self._reader.view
         for name in awaiting:
-            if name not in self._all and name not in self.tally.aside:
-                self.tally.aside.add(name)
+            if name not in self._all and name not in self.tally.hint_holders:
+                self.tally.hint_holders.add(name)
                 if name == view.name:
                     self._ask_here(name)
                 else:
@@ -272,7 +271,7 @@ class QuorumRead(Poll[str, PeerReply]):
     def _ask(self, name: str) -> None:
         # Only the first replica is asked for the bytes, the others only for their versions.
         full, self._have_bytes = not self._have_bytes, True
-        read = peer_messages.Read(*self._place, full, self._quorum.strict, self._replaces)
+        read = peer_messages.Read(*self._record_id, full, self._quorum.strict, self._replaces)
         self.ask(name, self._reader.view.replica(name).call(read))
 
     def _ask_here(self, name: str) -> None:
@@ -282,7 +281,7 @@ class QuorumRead(Poll[str, PeerReply]):
         """
         full, records = not self._have_bytes, self._reader.records
         if full and self._quorum.r > 1 and not self._replaces:
-            begun = records.begin_read(*self._place)
+            begun = records.begin_read(*self._record_id)
             # If this copy counts only together with others, they have to be asked at once.
             if begun is not None and not self._members_awaited():
                 self._begun, self._have_bytes = begun, True
@@ -307,7 +306,9 @@ class QuorumRead(Poll[str, PeerReply]):
 
     def _read_here(self, name: str, full: bool) -> None:
         try:
-            found = self._reader.records.fetch(*self._place, whole=full, replaces=self._replaces)
+            found = self._reader.records.fetch(
+                *self._record_id, whole=full, replaces=self._replaces
+            )
         except Corrupt as error:
             self._own_is_corrupt(str(error), name, full)
             return
@@ -332,7 +333,7 @@ class QuorumRead(Poll[str, PeerReply]):
     def _own_is_corrupt(self, why: str, name: str, full: bool) -> None:
         self.tally.add_fault(name, why)
         self._have_bytes = self._have_bytes and not full
-        if name not in self.tally.aside:
+        if name not in self.tally.hint_holders:
             self.ask_next()
 
     def _take_own(self, record: Record, name: str, full: bool) -> None:
@@ -341,23 +342,23 @@ class QuorumRead(Poll[str, PeerReply]):
         awaiting = self._members_awaited()
         self.tally.add_answer(name, record, awaiting)
         if awaiting:
-            self._ask_aside(awaiting)
+            self._ask_hint_holders(awaiting)
 
     def _members_awaited(self) -> tuple[str, ...]:
-        return self._reader.members_awaited(*self._place, self._quorum.strict)
+        return self._reader.read_dependencies.members_awaited(*self._record_id, self._quorum.strict)
 
     def note_answer(self, name: str, answer: PeerReply) -> None:
         assert isinstance(answer, peer_messages.ReadReply)
         if self._begun is not None:
             self._finish_begun()
-        self._reader.counted("read", "ok")
+        self._reader.metrics.operation_ended("read", "ok")
         self.tally.add_answer(name, answer.record, answer.awaiting)
         if answer.awaiting and not self.is_over:
-            self._ask_aside(answer.awaiting)
+            self._ask_hint_holders(answer.awaiting)
 
     def note_error(self, name: str, error: BaseException) -> None:
         self._finish_begun()
-        self._reader.counted("read", "failed")
+        self._reader.metrics.operation_ended("read", "failed")
         self.tally.add_fault(name, str(error))
         Poll.note_error(self, name, error)
 
@@ -368,7 +369,7 @@ class QuorumRead(Poll[str, PeerReply]):
         self._finish_begun()
         if self.is_enough():
             return ASK_NEXT_AFTER_S
-        self._reader.counted("read", "late")
+        self._reader.metrics.operation_ended("read", "late")
         self.tally.patient = left_s > self._quorum.timeout - PATIENCE_S
         return Poll.note_silence(self, left_s)
 
@@ -388,7 +389,7 @@ def _not_loaded(failure: Failure) -> None:
 async def fetch_contents(
     view: ClusterView,
     pace: TimeoutQueue,
-    place: tuple[bytes, bytes],
+    record_id: RecordId,
     record: Record,
     copies: Mapping[str, Record],
     quorum: QuorumOptions,
@@ -403,7 +404,7 @@ async def fetch_contents(
     """
 
     def ask(name: str) -> Deferred[PeerReply]:
-        return view.replica(name).call(peer_messages.Read(*place, True))
+        return view.replica(name).call(peer_messages.Read(*record_id, True))
 
     names, until = [*copies, *others], pace.clock.seconds() + quorum.timeout
     while lacking := {v.id for v in wanted(record) if v.stripped}:

@@ -51,16 +51,16 @@ class Replicas:
         only after every request that began before has ended."""
         self.totals = BucketTotals(view, clock, buckets.defaults)
         self.scanner = Scanner(view, clock, reader)
-        self.repairer = ReadRepair(view, preferences, clock, replication.counted, self.in_flight)
-        self.write_back = WriteBack(replication, preferences, writer.wall_ms, reader.lateness)
+        self.repairer = ReadRepair(view, preferences, clock, replication.metrics, self.in_flight)
+        self.write_back = WriteBack(replication, preferences, writer.stamps, reader.lateness)
 
     def wall_ms(self) -> int:
         """Return the time, in milliseconds since 1970."""
-        return self.writer.wall_ms()
+        return self.writer.stamps.wall_ms()
 
     def stamp(self, after: int = 0) -> int:
         """Return a new stamp of this node's hybrid clock, which is higher than `after`."""
-        return self.writer.hybrid.tick(self.writer.wall_ms(), after)
+        return self.writer.stamps.tick(after)
 
     def write_id(self, attempt: Attempt | None) -> bytes:
         """Return the id of a write: the one that all tries of its request share, or a new one."""

@@ -11,7 +11,7 @@ rings, and each of them needs W acknowledgements (`dynamo.kernel.ring.layout.lay
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Any
 
@@ -24,7 +24,8 @@ from twisted.python.failure import Failure
 from dynamo.errors import DynamoError, MissingChunks, PeerUnreachable, QuorumNotMet, StorageFull
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.record import EMPTY, Context, Record
+from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId
 from dynamo.kernel.peers.transfer import deliver_record, tell_until_heard
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
@@ -48,8 +49,7 @@ class ReplicationContext:
     view: ClusterView
     records: RecordStore
     clock: IReactorTime
-    counted: Callable[[str, str], None]
-    """A function that counts an operation and its outcome in the metrics."""
+    metrics: Metrics
     in_flight: WorkInFlight
     """The requests in progress. Previous owners keep data that one of them may still need."""
     lateness: TimeoutQueue = attrs.field(init=False)
@@ -89,7 +89,7 @@ class RingWrite:
 
 
 class ReplicaFanOut(Poll[Target, PeerReply]):
-    """A record on its way to all replicas. `place` has its bucket id and its key.
+    """A record on its way to all replicas.
 
     `answered` fires when each ring has W acknowledgements. It fails at the time-out, or earlier if
     too few nodes can still acknowledge. To cancel it does not stop the work.
@@ -101,13 +101,13 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
     def __init__(
         self,
         replication: ReplicationContext,
-        place: tuple[bytes, bytes],
+        record_id: RecordId,
         quorum: QuorumOptions,
         preference: PreferenceList,
         since: int,
     ) -> None:
         Poll.__init__(self, replication.clock, replication.lateness)
-        self._replication, self._place, self._quorum = replication, place, quorum
+        self._replication, self._record_id, self._quorum = replication, record_id, quorum
         self._since = replication.in_flight.enter(since)
         self._rings = [RingWrite(preference, quorum.w)]
         if preference.second_ring is not None:
@@ -127,7 +127,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         """Send the record to all targets. If it `is_stored`, this node has it on disk already, with
         the hints for absent owners."""
         self.record, self._is_stored = record, is_stored
-        self._merge = Merge(*self._place, record, self._quorum.keeps_latest)
+        self._merge = Merge(*self._record_id, record, self._quorum.keeps_latest)
         me = self._replication.view.name if is_stored else ""
         if me:
             self.acks[me] = record.context
@@ -199,7 +199,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         if answer.context != context and not _covers(answer.context, context):
             self._refused_as_deleted(name, rings)
             return
-        self._replication.counted("write", "ok")
+        self._replication.metrics.operation_ended("write", "ok")
         self.acks[name.name] = answer.context
         for ring in rings:
             if name.fallback_for:
@@ -226,7 +226,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
             self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, why))
 
     def note_error(self, name: Target, error: BaseException) -> None:
-        self._replication.counted("write", "failed")
+        self._replication.metrics.operation_ended("write", "failed")
         self.errors[name] = error
         for ring in self._counted_by.pop(name):
             ring.tally.add_fault(name.name, str(error))
@@ -242,7 +242,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         for ring in self._rings:
             for target in ring.preference.targets:
                 if target.name in ring.tally.open and not target.fallback_for:
-                    self._replication.counted("write", "late")
+                    self._replication.metrics.operation_ended("write", "late")
                     self._stand_in_for(target.name, ring, is_late=True)
         return inf if self.answered.called else max(self._quorum.timeout - FALLBACK_AFTER_S, 0)
 
@@ -284,7 +284,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         """
         replication = self._replication
         if self._is_stored:
-            replication.records.store_hint(owner, *self._place).addErrback(_not_hinted, owner)
+            replication.records.store_hint(owner, *self._record_id).addErrback(_not_hinted, owner)
         elif not self.acks:
             self._unhinted.append(owner)
         elif owner not in self.acks:

@@ -82,7 +82,7 @@ class Scanner:
             return self.reader.read_stripped(first.bucket_id, key, briefly)
 
         avoided: set[str] = set()
-        aside: set[str] = set()
+        hint_holders: set[str] = set()
         until = self.clock.seconds() + min(quorum.timeout, RETRY_FOR_S)
         while True:
             nodes = self._cover(quorum, frozenset(avoided), first)
@@ -96,7 +96,7 @@ class Scanner:
                 await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
                 avoided.clear()
                 continue
-            beside = tuple(sorted(aside - avoided - set(nodes)))
+            beside = tuple(sorted(hint_holders - avoided - set(nodes)))
             scans = self._scans(quorum, nodes, beside, first)
             try:
                 return await use(MergedScan(scans, quorum.keeps_latest, read))
@@ -107,7 +107,7 @@ class Scanner:
                 # as well. Leaving the node out would lose the keys that only it has.
                 if waits.names & avoided:
                     avoided.add(waits.node)
-                aside |= waits.names
+                hint_holders |= waits.names
 
     def _cover(
         self, quorum: QuorumOptions, avoided: frozenset[str], first: peer_messages.Scan

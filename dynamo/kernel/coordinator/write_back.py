@@ -8,7 +8,7 @@ Message-Passing Systems", 1995). If all answers are equal, this costs nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -19,8 +19,8 @@ from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import fetch_contents
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
+from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
@@ -38,13 +38,13 @@ class WriteBack:
 
     replication: ReplicationContext
     preferences: PreferenceCache
-    wall_ms: Callable[[], int]
+    stamps: StampClock
     pace: TimeoutQueue
     """Its time-outs say when the next owner is asked as well."""
 
     async def confirm(
         self,
-        place: tuple[bytes, bytes],
+        record_id: RecordId,
         record: Record,
         copies: Mapping[str, Record],
         quorum: QuorumOptions,
@@ -52,22 +52,22 @@ class WriteBack:
     ) -> tuple[str, ...]:
         """Return when a majority of each ring knows all that `record` does.
 
-        `place` is its bucket id and key. `record` is the merge of `copies`, which are the records
-        of some nodes. The result names the nodes that it was sent to. Raises `QuorumNotMet`.
+        `record` is the merge of `copies`, which are the records of some nodes. The result names the
+        nodes that it was sent to. Raises `QuorumNotMet`.
         """
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
         view, until = self.replication.view, self.pace.clock.seconds() + quorum.timeout
-        owners = self._owners(place, record, quorum)
+        owners = self._owners(record_id, record, quorum)
         latest = quorum.keeps_latest
         having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
         if owners.majorities.is_met(set(having)):
             return ()
-        having += await self._find_copies(place, record, owners, copies, having, latest)
+        having += await self._find_copies(record_id, record, owners, copies, having, latest)
         if owners.majorities.is_met(set(having)):
             return ()
-        whole = await fetch_contents(view, self.pace, place, record, copies, quorum)
-        merge = Merge(*place, whole, latest)
+        whole = await fetch_contents(view, self.pace, record_id, record, copies, quorum)
+        merge = Merge(*record_id, whole, latest)
 
         def send(name: str) -> Deferred[object]:
             return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
@@ -76,19 +76,17 @@ class WriteBack:
         await sent.run("read", until)
         return tuple(sent.answers)
 
-    def _owners(
-        self, place: tuple[bytes, bytes], record: Record, quorum: QuorumOptions
-    ) -> PreferenceList:
+    def _owners(self, record_id: RecordId, record: Record, quorum: QuorumOptions) -> PreferenceList:
         """Return the owners in the rings that must have a record."""
-        owners = self.preferences.preference_list(*place, quorum.copies, True)
+        owners = self.preferences.preference_list(*record_id, quorum.copies, True)
         if owners.second_ring is None or all(v.size <= INLINE_MAX for v in record.versions):
             return owners
-        is_old = wall_ms_of(record.newest_stamp()) < self.wall_ms() - SETTLED_MS
+        is_old = wall_ms_of(record.newest_stamp()) < self.stamps.wall_ms() - SETTLED_MS
         return attrs.evolve(owners, second_ring=None) if is_old else owners
 
     async def _find_copies(
         self,
-        place: tuple[bytes, bytes],
+        record_id: RecordId,
         record: Record,
         owners: PreferenceList,
         asked: Container[str],
@@ -109,7 +107,7 @@ class WriteBack:
 
         for name in owners.all_owners:
             if name not in asked and view.is_healthy(name):
-                poll.ask(name, view.replica(name).call(Read(*place, False)))
+                poll.ask(name, view.replica(name).call(Read(*record_id, False)))
         await poll.wait(ASK_NEXT_AFTER_S, lambda: owners.majorities.is_met({*having, *found()}))
         return found()
 

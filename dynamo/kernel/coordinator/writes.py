@@ -35,9 +35,10 @@ from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.stamps import read_stamps
 from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
 from dynamo.kernel.model import isolated_writes
-from dynamo.kernel.model.hybrid_clock import HybridClock
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MAX, VERSIONS_NOTED, check_growth
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.ring.preference_list import PreferenceList
@@ -65,13 +66,9 @@ class WriteCoordinator:
     reader: ReadCoordinator
     """Finds the earlier tries of a request that a client repeats."""
     reserver: DotReserver
-    hybrid: HybridClock
-    """The clock that stamps versions."""
-    wall_ms: Callable[[], int]
-    """The wall clock, in milliseconds since 1970."""
-    owners_with_missed_writes: Callable[[bytes, bytes], tuple[str, ...]]
-    """A function from bucket id and key to the owners that may know of writes which this node has
-    lost or missed (`dynamo.kernel.peers.read_dependencies`)."""
+    stamps: StampClock
+    read_dependencies: ReadDependencies
+    """Knows the owners that may have writes which this node has lost or missed."""
     doubtful_buckets: Container[bytes] = ()
     """The ids of the buckets that an earlier deletion may still end."""
     is_listened: Callable[[bytes], bool] = lambda bucket_id: False
@@ -99,13 +96,13 @@ class WriteCoordinator:
         replication, quorum = self.replication, order.quorum
         if self.older is not None and self.older.would_damage(order):
             await self.older.shut_out("this kind of file")
-        stamp = self.hybrid.tick(self.wall_ms(), after=order.after)
+        stamp = self.stamps.tick(after=order.after)
         since = replication.in_flight.enter()
         try:
             if order.draft is None and order.context is None and not quorum.keeps_latest:
                 order = await self._with_shown_context(order)
-            place = (order.bucket_id, order.key)
-            preference = self.preferences.preference_list(*place, quorum.n, quorum.strict)
+            record_id = (order.bucket_id, order.key)
+            preference = self.preferences.preference_list(*record_id, quorum.n, quorum.strict)
             if order.draft is not None and not (
                 preference.all_healthy and len(preference.by_ring) == 1
             ):
@@ -148,7 +145,7 @@ class WriteCoordinator:
         """Return a delete with an id, because a record remembers only the time of such a one."""
         if order.attempt is not None:
             return order
-        stamp = self.hybrid.tick(self.wall_ms())
+        stamp = self.stamps.tick()
         write = isolated_writes.make_write_id(self.replication.view.name, stamp)
         return replace(order, attempt=Attempt(write, first=True))
 
@@ -183,9 +180,14 @@ class WriteCoordinator:
 
         If this node's disk does not take it, one of the `others` gives the dot.
         """
-        replication, quorum, place = self.replication, order.quorum, (order.bucket_id, order.key)
+        replication, quorum, record_id = (
+            self.replication,
+            order.quorum,
+            (order.bucket_id, order.key),
+        )
         me, spread = replication.view.name, None
-        context, lacked = order.context, self.owners_with_missed_writes(*place)
+        context = order.context
+        lacked = self.read_dependencies.owners_with_missed_writes(*record_id)
         try:
             # A write without a context replaces all versions, also those that this node has missed.
             if lacked and (context is None or order.competes_by_stamp):
@@ -194,10 +196,10 @@ class WriteCoordinator:
                 context = known.context if context is None else context
             if order.competes_by_stamp:
                 stamp = await self._raise_stamp(order, preference, stamp, me)
-            claims = self.reserver.reservations.claims(place, order.write)
+            claims = self.reserver.reservations.claims(record_id, order.write)
             require_client(order.client_left)
             stored = replication.records.store_client_write(
-                *place,
+                *record_id,
                 order.draft,
                 actor=self.reserver.actor(),
                 stamp=stamp,
@@ -209,7 +211,7 @@ class WriteCoordinator:
                 missed_by=preference.owners_to_hint(me),
             )
             # Once on disk, the version has to reach the other replicas, even if the client goes.
-            spread = ReplicaFanOut(replication, place, quorum, preference, since)
+            spread = ReplicaFanOut(replication, record_id, quorum, preference, since)
             stored.addCallbacks(spread.start, spread.give_up, callbackArgs=(True,))
             await spread.answered
         except (StorageFault, Overloaded) as error:
@@ -221,9 +223,9 @@ class WriteCoordinator:
 
     async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
         """Return this node's record merged with those of the owners that may know more."""
-        place, latest = (order.bucket_id, order.key), order.quorum.keeps_latest
-        lost = await self._read_from_others(*place, lacked, latest)
-        known = lost.merge(self.replication.records.read(*place, whole=False), latest=latest)
+        record_id, latest = (order.bucket_id, order.key), order.quorum.keeps_latest
+        lost = await self._read_from_others(*record_id, lacked, latest)
+        known = lost.merge(self.replication.records.read(*record_id, whole=False), latest=latest)
         if order.attempt is not None and known.has_write(order.write):
             raise OtherTryStored  # This try would replace the other one.
         return known
@@ -269,8 +271,8 @@ class WriteCoordinator:
             write=order.write,
         )
         check_growth(reserved.record, record)
-        place = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, place, order.quorum, preference, since)
+        record_id = (order.bucket_id, order.key)
+        spread = ReplicaFanOut(self.replication, record_id, order.quorum, preference, since)
         spread.start(record)
         await spread.answered
         return _result(order, record, spread, node if reserved.actor else view.name)
@@ -311,14 +313,16 @@ class WriteCoordinator:
         if not self.replication.view.joined:
             raise NotReady(self.replication.view.why_not_joined())
         await self.reserver.ready()
-        place, lost, records = (op.bucket_id, op.key), None, self.replication.records
-        await records.wait_until_loaded(*place)
-        lacked = self.owners_with_missed_writes(*place)
+        record_id, lost, records = (op.bucket_id, op.key), None, self.replication.records
+        await records.wait_until_loaded(*record_id)
+        lacked = self.read_dependencies.owners_with_missed_writes(*record_id)
         if lacked and (op.context is None or op.latest):
             lost = await self._read_from_others(op.bucket_id, op.key, lacked, op.latest, whole=True)
 
         def reserve() -> ReserveReply:
-            return self.reserver.reserve(place, op.write, op.context, more=lost, latest=op.latest)
+            return self.reserver.reserve(
+                record_id, op.write, op.context, more=lost, latest=op.latest
+            )
 
         try:
             return reserve()
@@ -391,8 +395,10 @@ class WriteCoordinator:
 
         With a sloppy quorum, most owners may lack that version.
         """
-        place = (order.bucket_id, order.key)
-        known = await self._read_from_others(*place, preference.names, True, wanted=order.context)
+        record_id = (order.bucket_id, order.key)
+        known = await self._read_from_others(
+            *record_id, preference.names, True, wanted=order.context
+        )
         if order.attempt is not None and known.has_write(order.write):
             raise OtherTryStored
         return _highest_stamp(known)

@@ -19,8 +19,8 @@ A client that got no answer may repeat a change with the same retry key. So a st
 last changes that had one (`Bucket.changes`), also those of earlier generations.
 
 The *documents* of a bucket, such as its rules for lifecycle, each have a stamp of their own. All
-other properties share one. So requests take *turns* to change a bucket, and a state remembers the
-latest turn.
+other properties share one. So *ballots* order the requests that change a bucket, and a state
+remembers the latest ballot.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ CHANGES_MAX = 16
 INTENT = b"create"
 """The id under which `Bucket.changes` has the stamp of the latest intent to create the bucket."""
 
-TURN = b"turn"
-"""The id under which `Bucket.changes` has the stamp of the latest turn to change the bucket
+BALLOT = b"turn"
+"""The id under which `Bucket.changes` has the latest ballot to change the bucket
 (`dynamo.kernel.coordinator.buckets.bucket_ballots`)."""
 
 _PROPERTIES = ""
@@ -200,9 +200,9 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return max([self.stamp, *(each.stamp for each in self.properties.documents)])
 
     @property
-    def last_turn(self) -> int:
-        """Return the stamp that the next turn to change the bucket has to exceed."""
-        return max(self.last_stamp, self.revision, dict(self.changes).get(TURN, 0))
+    def last_ballot(self) -> int:
+        """Return the stamp that the next ballot to change the bucket has to exceed."""
+        return max(self.last_stamp, self.revision, dict(self.changes).get(BALLOT, 0))
 
     @property
     def _made_unrivalled(self) -> int:
@@ -222,23 +222,23 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return the same state, which says that a creation with this stamp may follow."""
         return self.with_change(INTENT, stamp)
 
-    def with_turn(self, stamp: int) -> Bucket:
+    def with_ballot(self, stamp: int) -> Bucket:
         """Return the same state, which says that a change with this stamp may follow."""
-        taken = self.with_change(TURN, stamp)
+        taken = self.with_change(BALLOT, stamp)
         if taken._made_unrivalled == self._made_unrivalled:
             return taken
-        # The turn has pushed an old intent out of `changes`.
+        # The ballot has pushed an old intent out of `changes`.
         return msgspec.structs.replace(taken, made=self._made_unrivalled)
 
     def is_like(self, other: Bucket) -> bool:
         """Return True if two states differ at most in the changes that they remember."""
         return msgspec.structs.replace(self, changes=other.changes) == other
 
-    def has_overtaken(self, changed: Bucket, turn: int) -> bool:
-        """Return True if this state knows of a request that may undo the change of a turn."""
+    def has_overtaken(self, changed: Bucket, ballot: int) -> bool:
+        """Return True if this state knows of a request that may undo the change of a ballot."""
         if self.generations_gone >= changed.generation:
             return False  # The change counts as made before the deletion.
-        return self.last_turn > turn or self.made > changed.made
+        return self.last_ballot > ballot or self.made > changed.made
 
     def parts_of(self, stamp: int) -> frozenset[str]:
         """Return the names of the parts that the change with this stamp has set, for `restamp`."""

@@ -11,6 +11,10 @@ than `drift_ms` ahead of the local wall clock.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+import attrs
+
 LOGICAL_BITS = 16
 """Low bits of a stamp that hold the counter."""
 
@@ -39,6 +43,23 @@ class HybridClock:
         """Advance the clock to another node's stamp, unless that stamp is too far ahead."""
         if stamp > self.last and (stamp >> LOGICAL_BITS) - wall_ms <= self._drift_ms:
             self.last = stamp
+
+
+@attrs.define(eq=False)
+class StampClock:
+    """The hybrid clock of a node together with its wall clock."""
+
+    hybrid: HybridClock
+    wall_ms: Callable[[], int]
+    """Returns the time, in milliseconds since 1970."""
+
+    def tick(self, after: int = 0) -> int:
+        """Return a new stamp, as `HybridClock.tick` does."""
+        return self.hybrid.tick(self.wall_ms(), after)
+
+    def observe(self, stamp: int) -> None:
+        """Advance the clock to another node's stamp, as `HybridClock.observe` does."""
+        self.hybrid.observe(self.wall_ms(), stamp)
 
 
 def wall_ms_of(stamp: int) -> int:

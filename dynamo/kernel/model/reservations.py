@@ -64,7 +64,7 @@ class Reservations:
 
     def reserve(
         self,
-        place: RecordId,
+        record_id: RecordId,
         write: bytes,
         held: Record,
         seen: Context | None,
@@ -81,8 +81,8 @@ class Reservations:
 
         Raises `Overloaded` if too many dots are open.
         """
-        self.close_known(place, held)
-        known = self._open.get(place, [])
+        self.close_known(record_id, held)
+        known = self._open.get(record_id, [])
         for dot in known:
             # A sender repeats its request if the answer was lost.
             if dot.write == write and not dot.may_repeat:
@@ -99,25 +99,25 @@ class Reservations:
         actor = f"{actor_epoch}~{slot}"
         last = max([dot.counter for dot in known if dot.actor == actor], default=0)
         counter = max(held.context.get(actor, 0), (seen or {}).get(actor, 0), last, min_counter) + 1
-        self._open.setdefault(place, []).append(Open(actor, counter, write))
+        self._open.setdefault(record_id, []).append(Open(actor, counter, write))
         self._count += 1
         return actor, counter
 
-    def claims(self, place: RecordId, write: bytes) -> Context:
+    def claims(self, record_id: RecordId, write: bytes) -> Context:
         """Return the open dots of a key that a write without a context claims.
 
         These are all except the dots of the actors that have signed earlier tries of `write`.
         """
-        known, dots = self._open.get(place, ()), dict[str, int]()
+        known, dots = self._open.get(record_id, ()), dict[str, int]()
         own = {dot.actor for dot in known if dot.write == write}
         for dot in known:
             if dot.actor not in own:
                 dots[dot.actor] = max(dot.counter, dots.get(dot.actor, 0))
         return dots
 
-    def close_known(self, place: RecordId, held: Record) -> None:
+    def close_known(self, record_id: RecordId, held: Record) -> None:
         """Close the open dots of a key whose writes have arrived in `held`, the record on disk."""
-        known = self._open.get(place)
+        known = self._open.get(record_id)
         if known is None:
             return
         writes = {version.write for version in held.versions}
@@ -127,21 +127,21 @@ class Reservations:
             if dot.counter > held.context.get(dot.actor, 0)
             and (dot.may_repeat or dot.write not in writes)
         ]
-        self._keep(place, known, left)
+        self._keep(record_id, known, left)
 
     def forget(self, but: str) -> None:
         """Forget all open dots, except those of the actor epoch `but`.
 
         After a node has started a new actor epoch, it never again claims dots of the earlier ones.
         """
-        for place, known in list(self._open.items()):
+        for record_id, known in list(self._open.items()):
             left = [dot for dot in known if dot.actor.startswith(f"{but}~")]
-            self._keep(place, known, left)
+            self._keep(record_id, known, left)
 
-    def _keep(self, place: RecordId, known: list[Open], left: list[Open]) -> None:
+    def _keep(self, record_id: RecordId, known: list[Open], left: list[Open]) -> None:
         """Replace the open dots `known` of a key with `left`."""
         self._count -= len(known) - len(left)
         if left:
-            self._open[place] = left
+            self._open[record_id] = left
         else:
-            del self._open[place]
+            del self._open[record_id]

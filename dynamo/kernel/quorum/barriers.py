@@ -18,6 +18,8 @@ from contextlib import contextmanager
 
 import attrs
 
+from dynamo.kernel.model.record import RecordId
+
 
 @attrs.define
 class WorkInFlight:
@@ -70,10 +72,6 @@ class WorkInFlight:
         return all(since >= mark for since in self._held)
 
 
-Key = tuple[bytes, bytes]
-"""Bucket id and key."""
-
-
 @attrs.define
 class KeyWatches:
     """The keys that other members watch.
@@ -82,13 +80,13 @@ class KeyWatches:
     key, the earlier one is told that the key was touched.
     """
 
-    _watched: dict[Key, tuple[str, int]] = attrs.field(factory=dict)
+    _watched: dict[RecordId, tuple[str, int]] = attrs.field(factory=dict)
     """Asker and round number, by key."""
 
-    _asked: dict[str, tuple[int, tuple[Key, ...]]] = attrs.field(factory=dict)
+    _asked: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
     """Number and keys of each asker's last round."""
 
-    def watch(self, asker: str, number: int, keys: Iterable[Key]) -> None:
+    def watch(self, asker: str, number: int, keys: Iterable[RecordId]) -> None:
         """Watch these keys for `asker`, as its round `number`."""
         before, old = self._asked.get(asker, (0, ()))
         for key in old:
@@ -104,7 +102,7 @@ class KeyWatches:
         if self._watched:
             self._watched.pop((bucket_id, key), None)
 
-    def is_untouched(self, asker: str, number: int, key: Key) -> bool:
+    def is_untouched(self, asker: str, number: int, key: RecordId) -> bool:
         """Return True if the key was watched for this round since it began and was not touched."""
         return self._watched.get(key) == (asker, number)
 

@@ -156,7 +156,7 @@ class ReadTally(msgspec.Struct):
     spare: int = 0
     """Number of further nodes that could be asked."""
 
-    aside: set[str] = set()
+    hint_holders: set[str] = set()
     """Nodes that are asked only because another answer depends on them. They never count towards
     R."""
 
@@ -186,12 +186,12 @@ class ReadTally(msgspec.Struct):
 
     def counted(self) -> tuple[str, ...]:
         """Return the nodes whose answers count towards R, in order of arrival."""
-        if not (self.aside or any(self.awaiting.values())):
+        if not (self.hint_holders or any(self.awaiting.values())):
             return tuple(self.records)
         return tuple(
             n
             for n in self.records
-            if n not in self.aside and all(a in self.records for a in self.awaiting[n])
+            if n not in self.hint_holders and all(a in self.records for a in self.awaiting[n])
         )
 
     @property
@@ -211,11 +211,11 @@ class ReadTally(msgspec.Struct):
         """Return how many answers may count in the end, or any number from `needed` on if that is
         enough.
         """
-        unknown = len(self.open - self.aside) + self.spare
+        unknown = len(self.open - self.hint_holders) + self.spare
         if unknown >= self.needed:
             return unknown
         for name, awaited in self.awaiting.items():
-            if name not in self.aside:
+            if name not in self.hint_holders:
                 # This answer can still count if each member on which it depends may still answer.
                 lacking = [a for a in awaited if a not in self.records and a not in self.open]
                 unknown += all(self.spare and a not in self.faults for a in lacking)

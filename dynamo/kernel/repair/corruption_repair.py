@@ -262,11 +262,11 @@ class CorruptionRepair(Task):
                     tally.add_answer(name, reply.record, awaited)
                 else:
                     tally.add_fault(name, str(reply))
-                    if isinstance(reply, Corrupt) and name not in tally.aside:
+                    if isinstance(reply, Corrupt) and name not in tally.hint_holders:
                         lost.append(name)
             awaited = sorted({a for known in tally.awaiting.values() for a in known})
             names = [a for a in awaited if a not in tally.records and a not in tally.faults]
-            tally.aside.update(names)
+            tally.hint_holders.update(names)
         return lost
 
     async def _read(

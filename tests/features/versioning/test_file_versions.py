@@ -112,10 +112,10 @@ def test_a_file_from_before_becomes_the_version_null() -> None:
 
 def test_a_version_is_newer_than_what_was_acknowledged_before_although_a_clock_is_late() -> None:
     bucket = VersionedBucket()
-    writer = bucket.cluster.nodes["n2"].coordinator.replicas.writer
+    stamps = bucket.cluster.nodes["n2"].coordinator.replicas.writer.stamps
     for i in range(3):
         bucket.put("k", b"%d" % i)
-    writer.hybrid.last, writer.wall_ms = 0, lambda: 1
+    stamps.hybrid.last, stamps.wall_ms = 0, lambda: 1
     bucket.put("k", b"last", at="n2")
     assert bucket.content("k") == b"last"
 

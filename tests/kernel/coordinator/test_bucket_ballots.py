@@ -65,7 +65,7 @@ def test_changes_at_the_same_moment_are_all_kept(seed: int, claims_work: bool) -
     assert sorted(found.document("list").split()) == list("abcde")
 
 
-def test_fifty_changes_through_the_processes_of_hosts_get_their_turns() -> None:
+def test_fifty_changes_through_the_processes_of_hosts_are_all_made() -> None:
     cluster = TestCluster(3, processes=2)
     works = [add_word(cluster, cluster.names[i % 6], f"w{i}") for i in range(50)]
     assert all(is_done for is_done, _ in run_together(cluster, works))
@@ -101,10 +101,10 @@ def test_a_refused_or_empty_change_holds_up_no_other() -> None:
     assert cluster.clock.seconds() - start < CLAIM_S / 10
 
 
-def test_a_change_that_gets_no_turn_says_that_it_was_not_made() -> None:
+def test_a_change_that_gets_no_claim_says_that_it_was_not_made() -> None:
     cluster = TestCluster(3)
     for node in cluster.up:
-        node.coordinator.buckets.turns._claims.grant("\0turn/b", 2**62, "other", now=1e12)
+        node.coordinator.buckets.ballots._claims.grant("\0turn/b", 2**62, "other", now=1e12)
     with pytest.raises(NotReady, match="this change was not made"):
         cluster.run(set_property(cluster, "n1", r=1))
     assert settled(cluster).r is None

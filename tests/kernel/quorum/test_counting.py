@@ -148,7 +148,7 @@ def verdict_of(tally: ReadTally) -> str:
 
 def test_a_node_outside_the_preference_list_does_not_count_towards_r() -> None:
     """Such a node is asked only because another answer depends on the hints that it keeps."""
-    tally = ReadTally(2, spare=0, aside={"z"})
+    tally = ReadTally(2, spare=0, hint_holders={"z"})
     for name in ("a", "z"):
         tally.add_question(name)
     tally.add_answer("a", EMPTY, ["z"])

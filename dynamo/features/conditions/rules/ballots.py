@@ -12,6 +12,7 @@ import attrs
 
 from dynamo.features.conditions.rules.proposals import BALLOT_STEP
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.record import RecordId
 
 KEYS_MAX = 10_000
 """Keys whose promises an owner remembers one by one."""
@@ -53,16 +54,16 @@ class Promises:
     highest: int = 0
     """The highest ballot that was promised for any key."""
 
-    _by_key: OrderedDict[tuple[bytes, bytes], int] = attrs.field(factory=OrderedDict)
+    _by_key: OrderedDict[RecordId, int] = attrs.field(factory=OrderedDict)
     """The ballots by bucket id and key, in the order of their last change."""
 
-    def of(self, place: tuple[bytes, bytes]) -> int:
+    def of(self, record_id: RecordId) -> int:
         """Return the ballot that is promised for a key."""
-        return max(self.floor, self._by_key.get(place, 0))
+        return max(self.floor, self._by_key.get(record_id, 0))
 
-    def promise(self, place: tuple[bytes, bytes], ballot: int) -> None:
+    def promise(self, record_id: RecordId, ballot: int) -> None:
         """Refuse lower ballots for a key from now on."""
-        self._by_key[place] = max(ballot, self._by_key.pop(place, 0))
+        self._by_key[record_id] = max(ballot, self._by_key.pop(record_id, 0))
         self.highest = max(self.highest, ballot)
         if len(self._by_key) > KEYS_MAX:
             self.promise_all(self._by_key.popitem(last=False)[1])

@@ -113,7 +113,7 @@ class VersionOrder:
     """Puts the versions of files in order: by name, and the newest first in each file.
 
     It gets the records of a bucket in the order of their keys. The record of a file comes before
-    those of its other versions, so the version `null` waits here until its turn.
+    those of its other versions, so the version `null` waits here for its place.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class VersionOrder:
 
     @property
     def null(self) -> Version | None:
-        """Return the version `null` that waits for its turn, or None."""
+        """Return the version `null` that waits for its place, or None."""
         return self._null
 
     def add(self, record_key: str, record: Record) -> list[FileVersion]:

@@ -1,13 +1,13 @@
-"""The turns that requests take to create or change the same bucket.
+"""Claims and ballots, which order the requests that create or change the same bucket.
 
 A change derives the new state of a bucket from the present one. If two requests start from the same
 state, the later stamp undoes the other change. Two things prevent that:
 
 - A request *claims* the next state at one member, which grants it to one request only. This is
   enough unless that member is silent or the request is slow. A claim itself changes nothing.
-- So the request also tells most members the stamp of its *turn*, like a ballot of Paxos. Its change
-  counts only if most members store it before they know a later turn. Every later turn then starts
-  from this change. Otherwise the request takes another turn.
+- So the request also tells most members its stamp as a *ballot*, as in Paxos. Its change counts
+  only if most members store it before they know a later ballot. Every later ballot then starts from
+  this change. Otherwise the request tries again with a higher one.
 
 Members only grant claims and merge states for this, so those of earlier releases take part.
 """
@@ -26,7 +26,7 @@ from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_register import BucketRegister
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, Claims
-from dynamo.kernel.model.hybrid_clock import HybridClock
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply
 
 SILENT_S = 0.3
@@ -34,11 +34,11 @@ SILENT_S = 0.3
 CLAIM_S = 2.0
 """Seconds that a claim lasts. If its request fails, others can go on after that."""
 PAUSE_S = (0.01, 0.2)
-"""Shortest and longest pause of a request that waits for its turn, in seconds."""
-TURN_MARK = ENTRY_MARK + "turn/"
+"""Shortest and longest pause of a request that waits for others, in seconds."""
+CHANGE_MARK = ENTRY_MARK + "turn/"
 """Begins the name under which the next change of a bucket is claimed. No state has such a name."""
 STAMP_CLASSES = 1024
-"""Each member takes turns with stamps that leave another remainder by this number."""
+"""The ballots of each member leave another remainder by this number."""
 
 Derive = Callable[[Bucket, int], Awaitable[Bucket]]
 """Returns the state that follows a state, if the change has this stamp. It may refuse by an error,
@@ -46,14 +46,13 @@ and is called several times."""
 
 
 @attrs.define(eq=False)
-class BucketTurns:
-    """The part of a node that gets its requests their turns, and grants claims to all nodes."""
+class BucketBallots:
+    """The part of a node that changes buckets by ballots, and grants claims to all nodes."""
 
     view: ClusterView
     register: BucketRegister
     clock: IReactorTime
-    hybrid: HybridClock
-    wall_ms: Callable[[], int]
+    stamps: StampClock
     rng: Random
     _claims: Claims = attrs.field(factory=lambda: Claims(CLAIM_S))
     _last: dict[str, int] = attrs.field(factory=dict)
@@ -85,11 +84,11 @@ class BucketTurns:
                 # Nothing changes. But an earlier request may have told only some members.
                 await self.register.publish(wanted, until)
                 return wanted
-            claim = BucketClaim(TURN_MARK + known.name, known.revision, request)
+            claim = BucketClaim(CHANGE_MARK + known.name, known.revision, request)
             if await self.claim(known.name, claim) is not None:
-                turn = await self.register.fit(known, known.with_turn(stamp))
-                base = await self.register.spread(turn, until)
-                if base.last_turn <= stamp:
+                ballot = await self.register.fit(known, known.with_ballot(stamp))
+                base = await self.register.spread(ballot, until)
+                if base.last_ballot <= stamp:
                     wanted = await follow(base, stamp)
                     held = await self.register.publish(wanted, until)
                     if not held.has_overtaken(wanted, stamp):
@@ -125,18 +124,18 @@ class BucketTurns:
         return BucketClaimReply(self.view.name, known, new)
 
     def _stamp(self, known: Bucket) -> int:
-        """Return the stamp of a later turn than all in `known`. No other request gets the same."""
-        after = max(known.last_turn, self._last.pop(known.name, 0))
-        least = self.hybrid.tick(self.wall_ms(), after=after)
+        """Return a later ballot than all in `known`. No other request gets the same."""
+        after = max(known.last_ballot, self._last.pop(known.name, 0))
+        least = self.stamps.tick(after=after)
         own = sum(member.name < self.view.name for member in self.view.members())
         stamp = least + (own - least) % STAMP_CLASSES
-        self.hybrid.observe(self.wall_ms(), stamp)
-        if stamp > self.hybrid.last:
+        self.stamps.observe(stamp)
+        if stamp > self.stamps.hybrid.last:
             self._last[known.name] = stamp
         return stamp
 
     async def _pause(self, name: str, until: float, *, is_sent: bool) -> None:
-        """Wait a moment for other requests. Raise `NotReady` if no time is left for a turn."""
+        """Wait a moment for other requests. Raise `NotReady` if no time is left for a ballot."""
         if self.clock.seconds() + 2 * PAUSE_S[1] >= until:
             outcome = "may still take effect" if is_sent else "was not made"
             raise NotReady(

@@ -7,7 +7,7 @@ latest state of the bucket, derives the new state from it, and sends that to all
 
 If several clients create the same bucket at once, one of them must learn that it made the bucket.
 So a request first claims the bucket's next generation at one node, which grants it to one request
-only. Requests that change the same bucket take turns
+only. Ballots order the requests that change the same bucket
 (`dynamo.kernel.coordinator.buckets.bucket_ballots`).
 """
 
@@ -33,7 +33,7 @@ from dynamo.errors import (
     Replaced,
     TooLarge,
 )
-from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketTurns, Derive
+from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, Derive
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.client_left import never_leaves, require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
@@ -51,7 +51,7 @@ from dynamo.kernel.model.bucket import (
 )
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
-from dynamo.kernel.model.hybrid_clock import HybridClock, wall_ms_of
+from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
     BucketClaim,
@@ -75,32 +75,29 @@ class BucketCoordinator:
     view: ClusterView
     buckets: BucketTable
     clock: IReactorTime
-    hybrid: HybridClock
-    wall_ms: Callable[[], int]
+    stamps: StampClock
     defaults: Defaults
     limits: BucketLimits
     rng: Random
     tell: Tell = tell_nobody
     older: OlderMembers | None = None
     register: BucketRegister = attrs.field(init=False)
-    turns: BucketTurns = attrs.field(init=False)
+    ballots: BucketBallots = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.register = BucketRegister(
             self.view,
             self.buckets,
             self.clock,
-            lambda stamp: self.hybrid.observe(self.wall_ms(), stamp),
+            self.stamps,
             self.older,
         )
-        self.turns = BucketTurns(
-            self.view, self.register, self.clock, self.hybrid, self.wall_ms, self.rng
-        )
+        self.ballots = BucketBallots(self.view, self.register, self.clock, self.stamps, self.rng)
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the functions that answer peers, for
         `dynamo.kernel.peers.local.LocalReplica.handlers`."""
-        return {BucketClaim: self.turns.grant, BucketForward: self.register.pass_on}
+        return {BucketClaim: self.ballots.grant, BucketForward: self.register.pass_on}
 
     async def find(self, name: str) -> Bucket:
         """Return a bucket.
@@ -183,7 +180,7 @@ class BucketCoordinator:
             wanted = _remember(intent.create(stamp, wall_ms_of(stamp), properties), attempt, stamp)
             self._require_room(known, wanted)
             claim = BucketClaim(name, wanted.generation, f"{self.view.name}/{stamp}")
-            node = await self.turns.claim(name, claim)
+            node = await self.ballots.claim(name, claim)
             if node is not None and (not may_have_rivals or await self._announce(intent, until)):
                 # Some members may now store this state. A retry with another state could create the
                 # bucket twice, so this request tries no other.
@@ -223,14 +220,14 @@ class BucketCoordinator:
             properties = state.properties.with_documents(stamp, texts)
             if sum(len(each.text.encode()) for each in properties.documents) > DOCUMENTS_BYTES_MAX:
                 raise TooLarge("configuration of the bucket", DOCUMENTS_BYTES_MAX)
-            # Only the documents get the new stamp. So a node of an earlier release, which takes no
-            # turn, can change other properties at the same time.
+            # Only the documents get the new stamp. So a node of an earlier release, which has no
+            # ballot, can change other properties at the same time.
             changed = _remember(state.change(state.stamp, properties), attempt, stamp)
             if CLOSING not in texts:  # A bucket can also be deleted if there is no room.
                 self._require_room(state, changed)
             return changed
 
-        return await self._take_turn(known, derive, until, client_left)
+        return await self._change_by_ballot(known, derive, until, client_left)
 
     async def delete(
         self,
@@ -344,17 +341,17 @@ class BucketCoordinator:
             return _remember(changed, attempt, stamp)
 
         if not known.is_entry:
-            return await self._take_turn(known, derive, until, client_left)
+            return await self._change_by_ballot(known, derive, until, client_left)
         # An entry is replaced as a whole, so the later of two changes may simply win.
         wanted = await derive(known, self._stamp(known))
         await self.register.publish(wanted, until)
         return wanted
 
-    async def _take_turn(
+    async def _change_by_ballot(
         self, known: Bucket, derive: Derive, until: float, client_left: Callable[[], bool]
     ) -> Bucket:
         read = partial(self._latest, known.name, until, client_left)
-        return await self.turns.change(known, derive, until, read)
+        return await self.ballots.change(known, derive, until, read)
 
     async def _require_copies(self, known: Bucket, properties: BucketProperties) -> None:
         """Raise `NotReady` if a bucket would get fewer copies while a member may need them.
@@ -379,7 +376,7 @@ class BucketCoordinator:
         return (await self.register.spread(intent, until)).generation == intent.generation
 
     def _stamp(self, known: Bucket) -> int:
-        return self.hybrid.tick(self.wall_ms(), after=known.last_stamp)
+        return self.stamps.tick(after=known.last_stamp)
 
     def _deadline(self) -> float:
         return self.clock.seconds() + self.defaults.timeout

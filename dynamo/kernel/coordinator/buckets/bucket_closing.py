@@ -64,7 +64,7 @@ class BucketClosing:
             return await self.buckets.delete(name, attempt=attempt, client_left=client_left)
         # The text of the document is the present time in milliseconds, plus a random number. So the
         # request recognizes its own document, and all members can tell how old it is.
-        mine = str(self.buckets.wall_ms() + self.rng.randrange(1000))
+        mine = str(self.buckets.stamps.wall_ms() + self.rng.randrange(1000))
         until = self.clock.seconds() + CLOSING_S / 2
 
         def require_closed(properties: BucketProperties) -> None:
@@ -106,7 +106,7 @@ class BucketClosing:
         if known.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)
         text = known.properties.document(CLOSING)
-        if not text or int(text) < self.buckets.wall_ms() - OLD_MS:
+        if not text or int(text) < self.buckets.stamps.wall_ms() - OLD_MS:
             self._met.pop(bucket.name, None)
             return
         now = self.clock.seconds()

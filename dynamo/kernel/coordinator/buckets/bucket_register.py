@@ -11,7 +11,7 @@ members. One that does not store it at once is reminded, and catches up before i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import attrs
@@ -24,6 +24,7 @@ from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -59,9 +60,9 @@ class BucketRegister:
     view: ClusterView
     buckets: BucketTable
     clock: IReactorTime
-    observe: Callable[[int], object]
-    """Called with the stamps of the members that were asked, for the hybrid clock. So a bucket that
-    is made now has a later stamp than the files of the one before."""
+    stamps: StampClock
+    """It observes the stamps of the members that were asked. So a bucket that is made now has a
+    later stamp than the files of the one before."""
     older: OlderMembers | None = None
 
     async def fit(self, known: Bucket, wanted: Bucket) -> Bucket:
@@ -95,7 +96,7 @@ class BucketRegister:
             raise _too_few("look-up", name, answered, poll.missing_answers())
         for reply in poll.answers.values():
             assert isinstance(reply, BucketsReply)
-            self.observe(reply.stamp)
+            self.stamps.observe(reply.stamp)
         states = [self.buckets.stored(name), *(_state(name, r) for r in poll.answers.values())]
         latest = _merged(states)
         if any(state != latest for state in states):
@@ -174,12 +175,12 @@ class BucketRegister:
         def is_met(*more: str) -> bool:
             return self._quorums().is_met({*poll.answers, *more})
 
-        def is_own_turn() -> bool:
+        def is_own_copy_due() -> bool:
             is_tried = me in poll.open or me in poll.answers or me in poll.errors
             return not is_tried and (not is_last or is_met(me))
 
         while True:
-            if is_own_turn():
+            if is_own_copy_due():
                 poll.ask(me, self.view.replica(me).call(BucketMerge((bucket,))))
             # This process may have been stopped in the loop. Then the client has given up.
             for name in self._others() if self._now() < until else ():
@@ -195,7 +196,7 @@ class BucketRegister:
                 return self._quorums().shortfall({*poll.answers, me}), why
             pause = min(RETRY_S, until - self._now())
             if poll.open:
-                await poll.wait(pause, lambda: is_met() or is_own_turn())
+                await poll.wait(pause, lambda: is_met() or is_own_copy_due())
             else:  # Nobody is left to ask until a member comes back.
                 await deferLater(self.clock, pause)  # type: ignore[arg-type]
 
