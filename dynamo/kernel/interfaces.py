@@ -1,9 +1,9 @@
-"""The interfaces between layers: a node's data, the members of the cluster, and changes of the
-ring.
+"""The interfaces by which the upper layers reach a node's data, the members, and the ring.
 
-`Replica` gives access to the data of one node. `dynamo.kernel.peers.local` implements it for this
-node, and `dynamo.kernel.peers.remote` for a peer. `ClusterView` is all that other layers know of
-the cluster. `dynamo.kernel.membership.membership` implements it.
+Replica, Peer        `dynamo.kernel.peers.local` and `dynamo.kernel.peers.remote`
+ClusterView          `dynamo.kernel.membership.membership`, which is the `LocalMember` too
+SpokenVersions       `dynamo.kernel.membership.protocol_versions`
+RingChangeControl    `dynamo.kernel.membership.layout.ring_changes`
 """
 
 from __future__ import annotations

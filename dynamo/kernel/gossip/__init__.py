@@ -1,1 +1,8 @@
-"""Gossip over UDP, by which members find each other and detect failures."""
+"""Gossip over UDP, by which members find each other and detect failures.
+
+swim/machine      the protocol, without I/O; start here
+swim/settings     all its timings
+swim/suspicion    the time after which a suspect is declared dead
+datagram_codec    the bytes of a datagram, and their encryption
+udp               the socket and the timer that run the machine
+"""

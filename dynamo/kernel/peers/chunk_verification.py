@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from dynamo.errors import Corrupt, MissingChunks, PeerBroke, PeerRefused, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.wire import peer_messages
 
 VERIFIED_AT_ONCE = 8
@@ -49,9 +50,9 @@ async def read_each(holder: Replica, digests: Sequence[bytes]) -> list[bytes]:
 
 
 async def confirm_chunks(
-    view: ClusterView, target: Replica, place: tuple[bytes, bytes], digests: Sequence[bytes]
+    view: ClusterView, target: Replica, record_id: RecordId, digests: Sequence[bytes]
 ) -> None:
-    """Return when `target` needs none of this node's chunks `digests` for the file at `place`.
+    """Return when `target` needs none of this node's chunks `digests` for the file `record_id`.
 
     `target` has merged the file's record. It gets those chunks that its record names, and that it
     does not have intact. Raises the errors of `target` and of this node's disk.
@@ -61,7 +62,7 @@ async def confirm_chunks(
     unverified = await find_unverified(target, digests)
     if not unverified:
         return
-    reply = await target.call(peer_messages.Read(*place, True))
+    reply = await target.call(peer_messages.Read(*record_id, True))
     if not isinstance(reply, peer_messages.ReadReply):
         raise PeerBroke(target.name, "did not answer with a record")
     for digest in sorted(reply.record.chunk_digests().intersection(unverified)):

@@ -138,24 +138,24 @@ class LocalReplica:
         done: Deferred[list[PeerReply]] = Deferred()
         waiting: dict[int, Deferred[PeerReply]] = {}
 
-        def took(result: PeerReply | Failure, place: int) -> None:
-            replies[place] = _fault(result) if isinstance(result, Failure) else result
-            del waiting[place]
+        def took(result: PeerReply | Failure, index: int) -> None:
+            replies[index] = _fault(result) if isinstance(result, Failure) else result
+            del waiting[index]
             if not waiting and not done.called:
                 done.callback(replies)
 
-        for place, op in enumerate(ops):
+        for index, op in enumerate(ops):
             try:
                 reply = self.handlers.get(type(op), _refuse)(op)
             except Exception:
                 reply = _fault(Failure())
             replies.append(reply)
             if not isinstance(reply, PeerReply):  # Most replies are there at once.
-                waiting[place] = reply
+                waiting[index] = reply
         if not waiting:
             done.callback(replies)
-        for place, reply in list(waiting.items()):
-            reply.addBoth(took, place)
+        for index, reply in list(waiting.items()):
+            reply.addBoth(took, index)
         return done
 
     def read_chunk(self, digest: bytes) -> Deferred[bytes]:

@@ -94,11 +94,11 @@ class TreeResponder:
         listed = self.records.key_index.entries(
             view, self.merkle_index.shape, partition, leaves, after
         )
-        for seen, (place, entry) in enumerate(listed, start=1):
+        for seen, (index_key, entry) in enumerate(listed, start=1):
             if self._counts(entry.bucket_id, copies):
-                found[place] = entry
+                found[index_key] = entry
             if seen >= KEYS_MAX:
-                return found, place
+                return found, index_key
         return found, b""
 
     def _counts(self, bucket_id: bytes, copies: int) -> bool:
@@ -154,9 +154,9 @@ class TreeResponder:
         keys = op.keys[:PULL_KEYS_MAX]
 
         def answer(found: list[bytes]) -> PeerReply:
-            for place, row in zip(keys, found, strict=False):
+            for record_id, row in zip(keys, found, strict=False):
                 if row == CORRUPT_ROW:
-                    self.records.request_repair(*place)
+                    self.records.request_repair(*record_id)
             return peer_messages.PullReply(tuple(found), self.share())
 
         # These files are seldom in memory, so another thread reads them.

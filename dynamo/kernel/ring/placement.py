@@ -230,13 +230,13 @@ class _Layout:
         If there is none, return None and change nothing.
         """
         owners = self.owners[partition]
-        place = owners.index(node)
-        del owners[place]
+        index = owners.index(node)
+        del owners[index]
         for _, heir in self.walks[partition]:
             room = self.load[heir] < self.caps[heir]
             if room and heir != node and self._allowed(partition, heir):
                 return heir
-        owners.insert(place, node)
+        owners.insert(index, node)
         return None
 
 

@@ -29,7 +29,7 @@ READS = Lane(1)
 WRITES = Lane(1)
 VOTES = Lane(4)
 RELAYS = Lane(4)
-"""For requests that may take long, because the peer asks others in turn."""
+"""For requests that may take long, because the peer asks others."""
 
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True):

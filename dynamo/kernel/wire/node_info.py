@@ -71,8 +71,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """Their size in bytes."""
 
     format: int = 1
-    """The oldest version of the protocol that the node accepts of members. Commit 8391103 refuses a
-    member with another number than 1."""
+    """The oldest version of the protocol that the node accepts of members. The first release
+    refuses a member with another number than 1."""
 
     seen: dict[str, tuple[MessageOrigin, ...]] = {}
     """The highest commits that the node saw from other members

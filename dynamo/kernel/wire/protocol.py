@@ -12,11 +12,11 @@ UNKNOWN = 0
 """Stands for the version of a member that has not told it yet."""
 
 FORWARDED_WRITES = 1
-"""An owner coordinates each write, and context tokens are not signed. This is commit 8391103."""
+"""An owner coordinates each write, and context tokens are not signed. This is the first release."""
 
 RESERVED_DOTS = 2
 """The entry node coordinates each write, with a dot that an owner reserves. Context tokens are
-signed. This is commit 653158f5, which says that it speaks version 1 (`NodeInfo.versions`)."""
+signed. This is the second release, which says that it speaks version 1 (`NodeInfo.versions`)."""
 
 CONDITIONAL_WRITES = 3
 """Owners decide on writes that have a condition. This is release 0.2.0."""

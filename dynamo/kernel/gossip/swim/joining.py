@@ -134,11 +134,11 @@ class Joiner:
         local = self._local
         if self.joined:
             return
-        places = dict.fromkeys(self._seeds)
-        places |= dict.fromkeys(m.address for m in self._remembered.values())
-        places |= dict.fromkeys(e.member.address for e in self._table if e.member.is_running)
-        places.pop(local.me.address, None)
-        for address in local.rng.sample(list(places), min(SEEDS_AT_ONCE, len(places))):
+        addresses = dict.fromkeys(self._seeds)
+        addresses |= dict.fromkeys(m.address for m in self._remembered.values())
+        addresses |= dict.fromkeys(e.member.address for e in self._table if e.member.is_running)
+        addresses.pop(local.me.address, None)
+        for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
             local.effects.append(ExchangeState(address))
         local.timers.set(SEEK, local.now + self._wait * local.rng.uniform(0.75, 1))
         # While another node holds this node's name, ask often, to notice soon when that node has
@@ -157,8 +157,8 @@ class Joiner:
             )
             return
         if (remote.origin.name, remote.origin.identity) == (local.me.name, local.me.identity):
-            places = {m.address for m in remote.members if m.name == local.me.name}
-            if places - {local.me.address}:
+            addresses = {m.address for m in remote.members if m.name == local.me.name}
+            if addresses - {local.me.address}:
                 # Another process runs on a copy of this node's data directory.
                 self._take_over(remote, asked)
             elif asked is not None:
@@ -201,13 +201,15 @@ class Joiner:
         local.timers.set(RECONNECT, local.now + local.settings.reconnect_interval)
         lost = {e.member.name: e for e in self._table if self._is_lost(e.member)}
         seeds = [seed for seed, name in self._seeds.items() if self._silent(seed, name)]
-        places = [*lost, *seeds]
-        if not places:
+        addresses = [*lost, *seeds]
+        if not addresses:
             return
         # Members that lost the same peers should not all try the same one first.
-        local.rng.shuffle(places)
-        pick = min(places, key=lambda place: self._tried.get(place, float("-inf")))
-        self._tried = {place: self._tried[place] for place in places if place in self._tried}
+        local.rng.shuffle(addresses)
+        pick = min(addresses, key=lambda address: self._tried.get(address, float("-inf")))
+        self._tried = {
+            address: self._tried[address] for address in addresses if address in self._tried
+        }
         self._tried[pick] = local.now
         if pick in lost:
             self._prober.ping(lost[pick])

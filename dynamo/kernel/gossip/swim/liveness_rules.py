@@ -148,9 +148,9 @@ class LivenessRules:
             # Stopped members come last, so that they are the last to be forgotten.
             ended.sort(key=lambda e: (_stopped(e.member), e.since, e.member.name))
             surplus = len(ended) - settings.tombstone_max
-            for place, entry in enumerate(ended):
+            for index, entry in enumerate(ended):
                 old = liveness is Liveness.LEFT and now - entry.since > settings.tombstone_seconds
-                if place < surplus or (old and not _stopped(entry.member)):
+                if index < surplus or (old and not _stopped(entry.member)):
                     self._table.remove(entry.member.name)
                     self._post.rumours.forget(entry.member.name)
                     self._local.report_change("reaped", entry.member, entry.member, "forgotten")

@@ -1,7 +1,7 @@
 """The table of all other members, with the order in which they are probed.
 
 The probe order is a shuffled list that is walked through again and again (SWIM §4.3). A new member
-is inserted at a random place, and the list is shuffled after each pass. So one member probes
+is inserted at a random position, and the list is shuffled after each pass. So one member probes
 another at least once in 2n - 1 periods. Members that left stay in the table for a while as
 tombstones, up to a limit.
 """
@@ -81,14 +81,14 @@ class MemberTable:
         return [self._entries[other] for other in names if other != name]
 
     def put(self, member: MemberRecord, now: float) -> Entry:
-        """Store a record. A member with a new name gets a random place in the probe order."""
+        """Store a record. A member with a new name gets a random position in the probe order."""
         entry = self._entries.get(member.name)
         if entry is None:
             entry = self._entries[member.name] = Entry(member, now)
-            place = self._rng.randrange(len(self._order) + 1)
-            self._order.insert(place, member.name)
-            # The insertion has moved the next target by one place.
-            self._next += place < self._next
+            index = self._rng.randrange(len(self._order) + 1)
+            self._order.insert(index, member.name)
+            # The insertion has moved the next target by one position.
+            self._next += index < self._next
         else:
             self._counts[entry.member.liveness] -= 1
             if entry.member.liveness is not member.liveness:
@@ -105,9 +105,9 @@ class MemberTable:
         """Forget a member completely."""
         entry = self._entries.pop(name)
         self._counts[entry.member.liveness] -= 1
-        place = self._order.index(name)
-        del self._order[place]
-        self._next -= place < self._next
+        index = self._order.index(name)
+        del self._order[index]
+        self._next -= index < self._next
         self._note_running(name, False)
 
     def _note_running(self, name: str, is_running: bool) -> None:
