@@ -21,9 +21,11 @@ from dynamo.errors import (
 )
 from dynamo.http.site import site
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import peer_agent
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
+from dynamo.kernel.peers.earlier_writes import EarlierWrites
 from dynamo.kernel.peers.http_client import peer_client
 from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.peers.new_owners import NewOwners
@@ -84,26 +86,18 @@ class Pair:
         node_state = NodeState(self.disk.engine, records.committer)
         node_state.actor = "n2"
         new_owners = NewOwners(view, buckets, merkle_index, ExchangeHistory())
+        waits = ReadDependencies(view, merkle_index, node_state, RecoveryProgress("n2"), new_owners)
+        exchanges, earlier = new_owners.exchanges, EarlierWrites(view, records, reactor)
         self.local = LocalReplica(
             "n2",
             records,
-            self.disk.chunks,
             buckets,
-            view,
-            read_dependencies=ReadDependencies(
-                view, merkle_index, node_state, RecoveryProgress("n2"), new_owners
-            ),
+            read_dependencies=waits,
             tree_responder=TreeResponder(
-                records,
-                merkle_index,
-                buckets,
-                lambda: NOW,
-                lacking=lambda pair: False,
-                share=lambda: 1.0,
+                records, merkle_index, buckets, lambda: NOW, waits, lambda: 1.0, exchanges, earlier
             ),
             reserver=DotReserver(records, lambda: "n2"),
-            on_chunk_unreadable=lambda digest, error: None,
-            on_chunk_written=lambda digest: None,
+            hybrid=HybridClock(),
         )
         self.heard: list[bool] = []
         self.states: list[bytes] = []

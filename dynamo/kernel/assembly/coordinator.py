@@ -26,7 +26,6 @@ from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
-from dynamo.kernel.peers.chunk_keeper import ChunkKeeper
 from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.wire.peer_messages import Reserve
@@ -118,8 +117,6 @@ def _bodies(
 
 
 def _answer(local: LocalReplica, writer: WriteCoordinator, buckets: BucketCoordinator) -> None:
-    """Let peers reserve dots, change buckets and keep chunks on this node."""
+    """Let peers reserve dots and change buckets on this node."""
     local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(writer.reserve(op))
     local.handlers.update(buckets.handlers())
-    keeper = ChunkKeeper(writer.replication.records, writer.clock)
-    local.handlers.update(keeper.handlers())

@@ -7,6 +7,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.peers.chunk_keeper import ChunkKeeper
 from dynamo.kernel.peers.earlier_writes import EarlierWrites
 from dynamo.kernel.peers.local import LocalReplica
 from dynamo.kernel.peers.new_owners import NewOwners
@@ -30,7 +31,6 @@ class ReplicaParts:
         cluster: ClusterParts,
     ) -> None:
         records, buckets, view = storage.records, storage.buckets, cluster.view
-        self._node_state = storage.node_state
         self.admission = AdmissionControl(settings.limits.background_latency)
         """Limits background work while clients wait."""
         exchanges = ExchangeHistory()
@@ -43,36 +43,24 @@ class ReplicaParts:
             storage.merkle_index,
             buckets,
             env.wall_clock,
-            lacking=self.read_dependencies.is_pair_recovering,
+            read_dependencies=self.read_dependencies,
             share=lambda: self.admission.share_for_peers(env.reactor.seconds()),
             exchanges=exchanges,
             earlier_writes=EarlierWrites(view, records, env.reactor),
         )
-        self.reserver = DotReserver(records, self._actor)
+        self.reserver = DotReserver(records, lambda: storage.node_state.actor)
         self.local = LocalReplica(
             settings.node.name,
             records,
-            storage.chunks,
             buckets,
-            view,
             read_dependencies=self.read_dependencies,
             tree_responder=self.tree_responder,
             reserver=self.reserver,
-            last_stamp=lambda: storage.hybrid.last,
+            hybrid=storage.hybrid,
         )
         self.tombstone_responder = TombstoneResponder(
-            records,
-            view,
-            self._actor,
-            cluster.wall_ms,
-            records.in_flight,
+            records, view, storage.node_state, cluster.wall_ms
         )
-        for responder in (
-            self.tombstone_responder,
-            view.layouts,
-            self.tree_responder,
-        ):
+        keeper = ChunkKeeper(records, env.reactor)
+        for responder in (self.tombstone_responder, view.layouts, self.tree_responder, keeper):
             self.local.handlers.update(responder.handlers())
-
-    def _actor(self) -> str:
-        return self._node_state.actor

@@ -1,7 +1,7 @@
 """This node's own stored data as a `Replica`, and the answers to requests of peers.
 
-Each request of `dynamo.kernel.wire.peer_messages` has one handler. `dynamo.node` adds the handlers
-that need the coordinator, because this layer must not import it.
+Each request has one function in `LocalReplica.handlers`. The responders of this package, the
+coordinator and the features add theirs while the node is built.
 """
 
 from __future__ import annotations
@@ -14,15 +14,14 @@ from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, NotReady, StorageFault, StorageFull
-from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import first_page
+from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.peers.chunk_verification import answer_verify
 from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.peers.tree_responder import TreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import error_codec, peer_messages
@@ -40,33 +39,28 @@ SCAN_BYTES = 2 * 1024 * 1024
 class LocalReplica:
     """The data stored on this node, with the same interface as another node's.
 
-    `on_chunk_unreadable(digest, error)` is called if a chunk is corrupt or missing here.
-    `on_chunk_written(digest)` is called before a chunk is written, because a record will refer to
-    it soon. `last_stamp` returns the highest stamp that this node has given or seen.
+    `hybrid` has the highest stamp that this node has given or seen.
     """
 
     def __init__(
         self,
         name: str,
         records: RecordStore,
-        chunks: Chunks,
         buckets: BucketTable,
-        view: ClusterView,
         *,
         read_dependencies: ReadDependencies,
         tree_responder: TreeResponder,
         reserver: DotReserver,
-        last_stamp: Callable[[], int] = lambda: 0,
+        hybrid: HybridClock,
     ) -> None:
         self.name = name
         self._records = records
-        self._chunks = chunks
+        self._chunks = records.chunks
         self._buckets = buckets
-        self._view = view
         self._read_dependencies = read_dependencies
         self._tree_responder = tree_responder
         self._reserver = reserver
-        self._last_stamp = last_stamp
+        self._hybrid = hybrid
         self.handlers: dict[type[PeerRequest], Handler] = {
             peer_messages.Read: self._read,
             peer_messages.Merge: self._merge,
@@ -201,7 +195,7 @@ class LocalReplica:
         record, is_lost = self._records.read_replaced(op.bucket_id, op.key, whole=False)
         # The stamp of a lost version is not known, but it is at most the highest that this node
         # has given or seen.
-        stamp = self._last_stamp() if is_lost else 0
+        stamp = self._hybrid.last if is_lost else 0
         for version in record.versions:
             stamp = max(stamp, version.stamp)
         return peer_messages.StampReply(stamp, bool(op.write) and record.has_write(op.write))
@@ -252,9 +246,7 @@ class LocalReplica:
         return _scanned(entries, True, awaits, corrupt)
 
     def _bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:
-        return peer_messages.BucketsReply(
-            (self._buckets.stored(op.name),), stamp=self._last_stamp()
-        )
+        return peer_messages.BucketsReply((self._buckets.stored(op.name),), stamp=self._hybrid.last)
 
     def _bucket_merge(self, op: peer_messages.BucketMerge) -> Deferred[PeerReply]:
         merged = self._buckets.merge(op.buckets)

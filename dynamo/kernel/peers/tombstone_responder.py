@@ -27,9 +27,9 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.peers.fences import RequestFences
-from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 
@@ -48,18 +48,16 @@ class TombstoneResponder:
 
     records: RecordStore
     view: ClusterView
-    actor: Callable[[], str]
+    node_state: NodeState
     wall_ms: Callable[[], int]
     """Return milliseconds since the epoch."""
 
-    in_flight: WorkInFlight
     fences: RequestFences = attrs.field(factory=RequestFences)
     reaped: int = 0
     """Tombstones deleted from this disk."""
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
-        """Return the handler of each request, for
-        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             control_messages.TombstoneCheck: self._check_tombstones,
             control_messages.TombstoneDrain: self._drain,
@@ -79,8 +77,10 @@ class TombstoneResponder:
         fence = self.view.fence()
         if fence is None:
             raise NotReady("This node has just started and cannot number its requests yet.")
-        ended = not op.mark or self.in_flight.has_passed(op.mark)
-        return control_messages.TombstoneDrainReply(ended, self.in_flight.mark_moment(), fence)
+        ended = not op.mark or self.records.in_flight.has_passed(op.mark)
+        return control_messages.TombstoneDrainReply(
+            ended, self.records.in_flight.mark_moment(), fence
+        )
 
     def _fence(self, op: control_messages.TombstoneFence) -> PeerReply:
         self._require_same_ring(op.ring, len(op.keys))
@@ -95,7 +95,7 @@ class TombstoneResponder:
             for bucket_id, key, mark in op.graves[:GRAVES_MAX]
             if self.records.watches.is_untouched(op.sender, op.number, (bucket_id, key))
         ]
-        buried = purge.purge_tombstones(self.records, self.actor(), ready)
+        buried = purge.purge_tombstones(self.records, self.node_state.actor, ready)
         return buried.addCallback(self._purged)
 
     def _purged(self, gone: int) -> PeerReply:

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.peers.earlier_writes import EarlierWrites
+from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -45,19 +46,18 @@ class TreeResponder:
     wall_clock: Callable[[], float]
     """Return seconds since the epoch."""
 
-    lacking: Callable[[Pair], bool]
-    """Return True while this node still has to copy data back from a peer, after it lost its disk.
-    Until then that peer gets no root to compare, so it does not try to repair the differences."""
+    read_dependencies: ReadDependencies
+    """Knows the peers from which this node still has to copy data back, after it lost its disk.
+    They get no root to compare, so that they do not try to repair the differences."""
 
     share: Callable[[], float]
     """Return the share of time that background work may use on this node, from 0 to 1."""
 
-    exchanges: ExchangeHistory = attrs.field(factory=ExchangeHistory)
-    earlier_writes: EarlierWrites | None = None
+    exchanges: ExchangeHistory
+    earlier_writes: EarlierWrites
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
-        """Return the handler of each request, for
-        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        """Return the handler of each request, for `LocalReplica.handlers`."""
         return {
             peer_messages.TreeRoots: self._roots_when_final,
             peer_messages.TreeLevel: self._level,
@@ -107,7 +107,7 @@ class TreeResponder:
     def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
         """Answer with the roots. A new owner compares only once, so it has to wait for them."""
         earlier, is_new_owner = self.earlier_writes, not (op.refills or op.basis)
-        if earlier is None or not (is_new_owner and earlier.may_come):
+        if not (is_new_owner and earlier.may_come):
             return self._roots(op)
         ended = Deferred.fromCoroutine(earlier.wait_for_end())
         return ended.addCallback(lambda _: _no_roots(op) if earlier.may_come else self._roots(op))
@@ -123,7 +123,7 @@ class TreeResponder:
             self._check(partition)
             pair = (partition, op.sender, op.copies)
             # While this node copies its lost data back, its root would only show what is missing.
-            known = op.refills or not self.lacking(pair)
+            known = op.refills or not self.read_dependencies.is_pair_recovering(pair)
             mine = self.merkle_index.root(op.copies, partition) if known else b""
             roots.append(mine)
             if mine and theirs:

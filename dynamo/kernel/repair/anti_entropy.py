@@ -219,7 +219,7 @@ class AntiEntropy(Task):
                 for p in self.shared_partitions(copies).get(peer, ())
                 if self._asks(peer, p)
                 and (copies, p) not in waiting
-                and not keeper.lacking((p, peer, copies))
+                and not keeper.read_dependencies.is_pair_recovering((p, peer, copies))
             ]
             batches = [shared[i : i + BATCH] for i in range(0, len(shared), BATCH)]
             known.left.extend((copies, batch) for batch in batches)
