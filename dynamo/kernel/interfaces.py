@@ -1,6 +1,6 @@
 """The interfaces by which the upper layers reach a node's data, the members, and the ring.
 
-Replica, Peer        `dynamo.kernel.peers.local` and `dynamo.kernel.peers.remote`
+Replica, Peer        `dynamo.kernel.replica.local` and `dynamo.kernel.peers.remote`
 ClusterView          `dynamo.kernel.membership.membership`, which is the `LocalMember` too
 SpokenVersions       `dynamo.kernel.membership.protocol_versions`
 RingChangeControl    `dynamo.kernel.membership.layout.ring_changes`
@@ -19,8 +19,8 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
 from dynamo.kernel.wire.traffic import TrafficReport
 
 Liveness = Literal["alive", "suspect", "dead", "left"]

@@ -16,12 +16,19 @@ import msgspec
 from twisted.logger import LogEvent, LogLevel
 
 from dynamo.http.site import site
-from dynamo.kernel.gossip.codec import CLUSTER_BYTES, CRC_BYTES, VERSION, BadDatagram, GossipCodec
+from dynamo.kernel.gossip.datagram_codec import (
+    CLUSTER_BYTES,
+    CRC_BYTES,
+    VERSION,
+    BadDatagram,
+    GossipCodec,
+)
 from dynamo.kernel.gossip.swim.member import Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Nack, Ping, PingRequest
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
+from dynamo.kernel.wire.message import PeerRequest
 from tests.fuzz.changes import change, cut
 from tests.support.cluster import TestCluster
 from tests.support.http import Client, Clock
@@ -34,7 +41,7 @@ CORPUS = Path(__file__).parent / "corpus"
 BODY_MAX = 1 << 20
 SILENCE_S = 100.0
 OF = b"incarnat"
-OPS: list[peer_messages.PeerRequest] = [
+OPS: list[PeerRequest] = [
     peer_messages.Read(OF, b"k", True),
     peer_messages.Merge(OF, b"k", EMPTY, False, "n2"),
     peer_messages.Reserve(OF, b"k", b"write", {"n1": 3}),

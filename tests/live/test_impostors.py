@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import DatagramProtocol, Factory, Protocol
 
 from dynamo.http.optional_tls import TLS_HANDSHAKE
-from dynamo.kernel.gossip.codec import SEALED
+from dynamo.kernel.gossip.datagram_codec import SEALED
 from dynamo.kernel.wire.request_signing import HEADER, TIME, Signer
 from tests.live.test_cluster_ends import running
 from tests.live.test_gossip import metric

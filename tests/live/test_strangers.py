@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.gossip.codec import GossipCodec
+from dynamo.kernel.gossip.datagram_codec import GossipCodec
 from dynamo.kernel.gossip.swim.member import MemberId, MemberRecord, Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Ping
 from tests.live.test_cluster_ends import running

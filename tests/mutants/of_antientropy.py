@@ -108,7 +108,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.kernel.peers.read_dependencies:ReadDependencies.members_awaited",
+                "dynamo.kernel.replica.read_dependencies:ReadDependencies.members_awaited",
                 "if self._has_all:",
                 "if True:",
             ),
@@ -120,7 +120,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.kernel.peers.read_dependencies:ReadDependencies._lacks",
+                "dynamo.kernel.replica.read_dependencies:ReadDependencies._lacks",
                 "if self.view.may_be_asked_early():",
                 "if False:",
             ),
@@ -144,7 +144,7 @@ MUTANTS = (
         ("I9",),
         (
             Edit(
-                "dynamo.kernel.peers.read_dependencies:ReadDependencies._others",
+                "dynamo.kernel.replica.read_dependencies:ReadDependencies._others",
                 "if not self.view.ring.members:",
                 "if False:",
             ),

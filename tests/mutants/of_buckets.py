@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.patch import Edit, Mutant
 
 REGISTER = "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister"
-TOLD = "dynamo.kernel.peers.local:LocalReplica._bucket_merge"
+TOLD = "dynamo.kernel.replica.local:LocalReplica._bucket_merge"
 LISTING = "dynamo.kernel.coordinator.listing"
 
 MUTANTS = (

@@ -15,7 +15,9 @@ UNTAKEN = Edit(
 """Reads switch to the pending ring even if no new owner of some keys has them."""
 
 UNFENCED = Edit(
-    "dynamo.kernel.peers.earlier_writes:EarlierWrites.may_come", 'layout.stage == "coming"', "False"
+    "dynamo.kernel.replica.earlier_writes:EarlierWrites.may_come",
+    'layout.stage == "coming"',
+    "False",
 )
 """An old owner shows its trees to a new one at once."""
 

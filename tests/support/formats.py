@@ -21,7 +21,7 @@ WITHIN_A_HOST = "dynamo.features.multicore.passing.link"
 """Its messages go only between processes of one release."""
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),
-    "gossip_codec": ("dynamo.kernel.gossip.codec", "VERSION"),
+    "gossip_codec": ("dynamo.kernel.gossip.datagram_codec", "VERSION"),
     "peer_messages": ("dynamo.kernel.wire.batches", "FORMAT", "ENVELOPE"),
     "row_codec": ("dynamo.kernel.storage.row_codec", "FORMAT"),
 }

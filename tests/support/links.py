@@ -15,11 +15,12 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, MissingChunks, NotReady, PeerBroke, PeerUnreachable
 from dynamo.errors import StorageFull as Full
-from dynamo.kernel.gossip.codec import BadDatagram
+from dynamo.kernel.gossip.datagram_codec import BadDatagram
 from dynamo.kernel.wire import error_codec, node_info
 from dynamo.kernel.wire.batches import encode_batch
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import ErrorReply, PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import ErrorReply
 from tests.support.messages import decode_ops, decode_replies
 
 if TYPE_CHECKING:

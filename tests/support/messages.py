@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.peers.client import PeerClient
-from dynamo.kernel.peers.fences import RequestFences
+from dynamo.kernel.replica.fences import RequestFences
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import SPEAKS

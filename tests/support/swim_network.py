@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec, encode_state
+from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, encode_state
 from dynamo.kernel.gossip.swim.effects import (
     Effect,
     ExchangeState,

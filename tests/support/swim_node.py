@@ -8,7 +8,7 @@ from typing import Any
 
 import attrs
 
-from dynamo.kernel.gossip.codec import GossipCodec
+from dynamo.kernel.gossip.datagram_codec import GossipCodec
 from dynamo.kernel.gossip.swim import suspicion
 from dynamo.kernel.gossip.swim.broadcast_queue import QUEUE_MAX
 from dynamo.kernel.gossip.swim.effects import MemberChanged

@@ -17,6 +17,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, NoSuchBucket, NotReady
+from dynamo.features.conditions.key_locks import KeyLocks
 from dynamo.features.conditions.messages import (
     Accept,
     Accepted,
@@ -31,8 +32,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
-from dynamo.kernel.peers.key_locks import KeyLocks
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import proposal_rows
@@ -76,7 +76,7 @@ class Acceptor:
 
     def handlers(self) -> dict[type[PeerRequest], Callable[[Any], Deferred[PeerReply]]]:
         """Return the handler of each request, for
-        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {
             Prepare: lambda op: Deferred.fromCoroutine(self._prepare(op)),
             Accept: lambda op: Deferred.fromCoroutine(self._accept(op.proposal)),

@@ -16,8 +16,9 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
-from dynamo.kernel.peers.transfer import with_chunks
-from dynamo.kernel.wire.peer_messages import PeerReply, Read, ReadReply
+from dynamo.kernel.replica.transfer import with_chunks
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import Read, ReadReply
 
 
 class RoundLost(Exception):

@@ -34,7 +34,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.peers.transfer import with_chunks
+from dynamo.kernel.replica.transfer import with_chunks
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, NoSuchFile, NotOffered, NotReady, PreconditionFailed
+from dynamo.features.conditions.key_locks import KeyLocks
 from dynamo.features.conditions.rounds import Round, RoundLost
 from dynamo.features.conditions.rules import proposals
 from dynamo.features.conditions.rules.ballots import BallotClock
@@ -45,7 +46,6 @@ from dynamo.kernel.model.record import (
     Version,
     make_draft,
 )
-from dynamo.kernel.peers.key_locks import KeyLocks
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
 

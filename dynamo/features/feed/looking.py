@@ -27,7 +27,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.ring.preference_list import PreferenceList
-from dynamo.kernel.wire.peer_messages import PeerReply
+from dynamo.kernel.wire.message import PeerReply
 
 PATIENCE_S = 1.0
 """Seconds after which a page goes on without a member that is silent."""

@@ -39,9 +39,9 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.peers.read_dependencies import is_there
 from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.wire.peer_messages import PeerReply
+from dynamo.kernel.replica.read_dependencies import is_there
+from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from dynamo.text.phrases import spoken_time
 

@@ -20,12 +20,12 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.peers.local import SCAN_BYTES, Handler
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.local import SCAN_BYTES, Handler
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 
 @attrs.define(eq=False)
@@ -51,7 +51,7 @@ class FeedResponder:
 
     def handlers(self) -> dict[type[PeerRequest], Handler]:
         """Return the handler of each request, for
-        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:

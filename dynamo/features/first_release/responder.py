@@ -17,7 +17,8 @@ from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.wire.peer_messages import BucketClaimReply, PeerRequest
+from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
 
 @attrs.frozen

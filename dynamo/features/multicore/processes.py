@@ -21,7 +21,7 @@ from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.processes import Processes
 
 PATIENCE_S = 1.5

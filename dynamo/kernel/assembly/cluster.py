@@ -8,7 +8,7 @@ from functools import partial
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.gossip.codec import NONCE_BYTES, GossipCodec
+from dynamo.kernel.gossip.datagram_codec import NONCE_BYTES, GossipCodec
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import IDENTITY_MAX
 from dynamo.kernel.membership.agreed_clock import AgreedClock
@@ -18,7 +18,7 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.peers.certificates import member_certificate
 from dynamo.kernel.peers.client import PeerClient
-from dynamo.kernel.peers.http_client import peer_client
+from dynamo.kernel.peers.treq_client import peer_client
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import notice_copy

@@ -26,7 +26,7 @@ from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
-from dynamo.kernel.peers.local import LocalReplica
+from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.runtime.memory_budget import MemoryBudget

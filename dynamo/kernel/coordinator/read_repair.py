@@ -18,8 +18,8 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReplicaAnswers
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.quorum.barriers import WorkInFlight
+from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 

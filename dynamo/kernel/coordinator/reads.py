@@ -30,15 +30,15 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import BegunRead
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.peer_messages import PeerReply
+from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
 
 PATIENCE_S = 1.0

@@ -26,14 +26,15 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId
-from dynamo.kernel.peers.transfer import deliver_record, tell_until_heard
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.transfer import deliver_record, tell_until_heard
 from dynamo.kernel.ring.preference_list import PreferenceList, Target
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.peer_messages import Merge, MergeReply, PeerReply
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import Merge, MergeReply
 from dynamo.log import make_logger
 
 FALLBACK_AFTER_S = 0.3

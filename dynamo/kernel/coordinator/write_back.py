@@ -21,11 +21,12 @@ from dynamo.kernel.coordinator.reads import fetch_contents
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.preference_list import PreferenceList
-from dynamo.kernel.wire.peer_messages import Merge, PeerReply, Read, ReadReply
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import Merge, Read, ReadReply
 
 SETTLED_MS = 60_000
 """Age from which a large file is not written back to a second ring, in milliseconds. Its write has

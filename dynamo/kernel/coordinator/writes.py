@@ -38,12 +38,13 @@ from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MAX, VERSIONS_NOTED, check_growth
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.state.dot_reservations import Disowned, DotReserver
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply
 from dynamo.log import make_logger
 
@@ -359,7 +360,7 @@ class WriteCoordinator:
             contexts = (reply.record.context for reply in replies)
             return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
 
-        poll = Poll[str, peer_messages.PeerReply](self.clock)
+        poll = Poll[str, PeerReply](self.clock)
         op = peer_messages.Read(bucket_id, key, whole)
         for name in lacked:
             poll.ask(name, self.replication.view.replica(name).call(op))

@@ -26,7 +26,7 @@ from twisted.internet.protocol import DatagramProtocol
 from twisted.internet.udp import Port
 from twisted.python.failure import Failure
 
-from dynamo.kernel.gossip.codec import NUMBER_MAX, BadDatagram, GossipCodec
+from dynamo.kernel.gossip.datagram_codec import NUMBER_MAX, BadDatagram, GossipCodec
 from dynamo.kernel.gossip.resolver import Resolver
 from dynamo.kernel.gossip.swim.effects import (
     Effect,

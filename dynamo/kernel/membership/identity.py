@@ -107,7 +107,7 @@ class NodeIdentity:
     @property
     def has_own_incarnation(self) -> bool:
         """True once this run has claimed an incarnation. Before that, its messages look like those
-        of the last run (`dynamo.kernel.peers.fences`)."""
+        of the last run (`dynamo.kernel.replica.fences`)."""
         return self.node_state.incarnation > self._loaded
 
     def traffic(self) -> TrafficReport:

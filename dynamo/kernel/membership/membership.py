@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList
 
-from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec, decode_state, encode_state
+from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
 from dynamo.kernel.gossip.swim.effects import (
     ExchangeState,
     GossipStopped,

@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
-from dynamo.kernel.gossip.codec import BadDatagram, decode_state, encode_state
+from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
 from dynamo.kernel.gossip.swim.effects import ExchangeState
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.gossip.swim.messages import State

@@ -30,11 +30,11 @@ from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody, read_all
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.gossip.codec import STATE_BYTES_MAX, BadDatagram
+from dynamo.kernel.gossip.datagram_codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.kernel.interfaces import LocalMember
-from dynamo.kernel.peers.fences import RequestFences
-from dynamo.kernel.peers.local import LocalReplica, fit_replies
 from dynamo.kernel.peers.message_table import MessageTable
+from dynamo.kernel.replica.fences import RequestFences
+from dynamo.kernel.replica.local import LocalReplica, fit_replies
 from dynamo.kernel.ring.layout.layout import are_compatible
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch

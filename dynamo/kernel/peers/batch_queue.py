@@ -20,7 +20,8 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerBroke
 from dynamo.kernel.wire.error_codec import AGAIN, decode_error
-from dynamo.kernel.wire.peer_messages import ErrorReply, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import ErrorReply
 
 OPS_MAX = 256
 BYTES_MAX = 4 * 1024 * 1024

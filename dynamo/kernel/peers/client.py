@@ -1,8 +1,4 @@
-"""The client by which a node reaches its peers.
-
-A request goes down through `remote` (lanes), `batch_queue` (batches), `peer_link` (signature, time
-limit, treq) and `peer_agent` (connections). `api` takes it at the other end.
-"""
+"""The client by which a node reaches its peers."""
 
 from __future__ import annotations
 

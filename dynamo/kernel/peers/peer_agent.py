@@ -253,7 +253,7 @@ class _Dial(Factory):
 class PeerAgent:
     """All connections of a node to its peers. `reactor` opens them.
 
-    Requests to a `dynamo.kernel.peers.http_client.secured_address` use `tls`.
+    Requests to a `dynamo.kernel.peers.treq_client.secured_address` use `tls`.
     """
 
     def __init__(self, reactor: Any, tls: IOpenSSLContextFactory | None = None) -> None:

@@ -20,7 +20,7 @@ from twisted.web.iweb import IResponse
 
 from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
-from dynamo.kernel.peers.http_client import NO_COOKIES, peer_url, secured_address
+from dynamo.kernel.peers.treq_client import NO_COOKIES, peer_url, secured_address
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.member_certificates import certified_name
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer

@@ -4,7 +4,7 @@ A tombstone may be purged only if no older copy of the key can come back. An old
 in a delayed request, in work that a node has begun, or on a node that just received it. Three
 classes cover these cases:
 
-- `dynamo.kernel.peers.fences.RequestFences` refuses the late requests of a member.
+- `dynamo.kernel.replica.fences.RequestFences` refuses the late requests of a member.
 - `WorkInFlight` tells when all work has ended that began before a given moment. This is the idea of
   read-copy-update (McKenney and Slingwine, "Read-Copy Update", 1998).
 - `KeyWatches` tells if a key was touched between two questions about it. Two equal answers alone do

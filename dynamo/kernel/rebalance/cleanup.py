@@ -37,15 +37,16 @@ from dynamo.kernel.background.outcomes import all_outcomes, all_results
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
-from dynamo.kernel.peers.transfer import deliver_record
 from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import key_index, purge
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.purge import Shown
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.message import PeerRequest
 from dynamo.log import make_logger
 
 LEAVES_AT_ONCE = 16
@@ -297,7 +298,7 @@ class Cleanup(Task):
             told.append({key_index.index_row(inc, key): mark for inc, key, mark in reply.keys})
         return told, min(ends, default=b"")
 
-    async def _call(self, owners: Sequence[str], op: peer_messages.PeerRequest) -> list[Any]:
+    async def _call(self, owners: Sequence[str], op: PeerRequest) -> list[Any]:
         """Send the same request to all owners. Return the replies, or raise the first error."""
         return await all_results([self.context.view.replica(owner).call(op) for owner in owners])
 

@@ -7,7 +7,7 @@ may own partitions now that it never had.
 
 An owner that is down may have the only other copy of a write. So recovery waits until that owner is
 up again or out of the ring. A change of the ring, however, does not wait for data that only the
-removed member had (`dynamo.kernel.peers.read_dependencies`). Otherwise each would wait for the
+removed member had (`dynamo.kernel.replica.read_dependencies`). Otherwise each would wait for the
 other.
 """
 
@@ -19,8 +19,8 @@ import attrs
 
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.peers.read_dependencies import is_given_up, is_there
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
+from dynamo.kernel.replica.read_dependencies import is_given_up, is_there
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger

@@ -19,9 +19,9 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.background.outcomes import all_outcomes
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.peers.transfer import deliver_record, hand_over_record
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.replica.transfer import deliver_record, hand_over_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages

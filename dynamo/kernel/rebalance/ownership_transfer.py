@@ -25,9 +25,9 @@ import attrs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.interfaces import RingChangeControl
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.layout.data_requirements import Moving, PullRequirements, pull_requirements
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.recovery import Progress

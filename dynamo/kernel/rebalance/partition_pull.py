@@ -27,9 +27,9 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, PeerBroke, StorageFull
 from dynamo.kernel.background.moved_state import StateSources
-from dynamo.kernel.peers.transfer import fetch_chunk, other_members
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.replica.transfer import fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import MOVING_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.wire import peer_messages

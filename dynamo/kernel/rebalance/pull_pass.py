@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred, DeferredList
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.peers.chunk_verification import read_each
 from dynamo.kernel.repair.partition_sync import PartitionSync
+from dynamo.kernel.replica.chunk_verification import read_each
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records import row_keys

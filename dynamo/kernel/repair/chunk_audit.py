@@ -13,8 +13,8 @@ from itertools import islice
 
 import attrs
 
-from dynamo.kernel.peers.transfer import other_members
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
+from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.storage.disk.engine import after_prefix
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_store import RecordStore

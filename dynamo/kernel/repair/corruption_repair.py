@@ -33,13 +33,14 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, copies_repaired
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.peers.read_dependencies import is_given_up
-from dynamo.kernel.peers.transfer import fetch_chunk, other_members, send_missing_chunks
 from dynamo.kernel.quorum.counting import ReadTally, majority
+from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_missing_chunks
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
 
 BATCH = 16
@@ -269,9 +270,7 @@ class CorruptionRepair(Task):
             tally.hint_holders.update(names)
         return lost
 
-    async def _read(
-        self, name: str, read: peer_messages.Read
-    ) -> peer_messages.PeerReply | Exception:
+    async def _read(self, name: str, read: peer_messages.Read) -> PeerReply | Exception:
         asked = self.view.replica(name).call(read).addTimeout(PATIENCE_S, self.clock)
         try:
             return await asked

@@ -31,8 +31,9 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Tell, hints_delivered
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context, Record
-from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
-from dynamo.kernel.peers.transfer import (
+from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.replica.transfer import (
     deliver_record,
     deliver_to_owners,
     fetch_chunk,
@@ -40,7 +41,6 @@ from dynamo.kernel.peers.transfer import (
     other_members,
     send_missing_chunks,
 )
-from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import Hint

@@ -19,7 +19,7 @@ from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.peers.transfer import deliver_to_owners
+from dynamo.kernel.replica.transfer import deliver_to_owners
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS

@@ -17,9 +17,9 @@ from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, Peer
 from dynamo.kernel.background.outcomes import all_outcomes
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.peers.transfer import deliver_record
-from dynamo.kernel.peers.tree_responder import TreeResponder
 from dynamo.kernel.quorum.barriers import WorkInFlight
+from dynamo.kernel.replica.transfer import deliver_record
+from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger

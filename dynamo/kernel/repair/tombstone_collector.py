@@ -2,7 +2,7 @@
 
 A tombstone has to outlive all older versions of its key. No timer can tell when that is, because a
 member may be down for a year and still hold one (riak_kv issue 679). So the first owner of a key
-asks every member. `dynamo.kernel.peers.tombstone_responder` describes the four requests. One of
+asks every member. `dynamo.kernel.replica.tombstone_responder` describes the four requests. One of
 them covers many keys.
 
 The attempt ends if a member is down, holds another version of the key, or has stored something for
@@ -37,7 +37,7 @@ from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
-from dynamo.kernel.peers.tombstone_responder import ring_of
+from dynamo.kernel.replica.tombstone_responder import ring_of
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import tombstone_index

@@ -1,7 +1,7 @@
 """The messages by which members agree on the next layout, and on purging a tombstone.
 
 `dynamo.kernel.membership.layout.service` answers the former, and
-`dynamo.kernel.peers.tombstone_responder` the latter.
+`dynamo.kernel.replica.tombstone_responder` the latter.
 """
 
 from __future__ import annotations

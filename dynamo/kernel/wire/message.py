@@ -60,7 +60,7 @@ class PeerRequest(PeerMessage, frozen=True):
 
     is_fenced: ClassVar[bool] = False
     """True if it carries a record, and so could bring back a deleted file if it arrives very late.
-    It is refused once its sender has abandoned it (`dynamo.kernel.peers.fences`)."""
+    It is refused once its sender has abandoned it (`dynamo.kernel.replica.fences`)."""
 
     is_idempotent: ClassVar[bool] = True
     """False if it must not be sent again after a lost connection. It then needs its own lane."""

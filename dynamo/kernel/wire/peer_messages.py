@@ -1,6 +1,6 @@
 """The kernel's messages about records, buckets, chunks and Merkle trees: requests, then replies.
 
-`dynamo.kernel.peers.local` answers most of them. `dynamo.kernel.wire.message` explains the
+`dynamo.kernel.replica.local` answers most of them. `dynamo.kernel.wire.message` explains the
 attributes of a request.
 """
 
@@ -9,9 +9,7 @@ from __future__ import annotations
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane
-from dynamo.kernel.wire.message import PeerReply as PeerReply
-from dynamo.kernel.wire.message import PeerRequest as PeerRequest
+from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import RESERVED_DOTS, VERIFIED_CHUNKS
 
 SCANS = Lane(2)

@@ -10,7 +10,6 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.hosts import by_host, host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.peers.tombstone_responder import TombstoneResponder
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.rebalance.cleanup import Cleanup
 from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
@@ -18,6 +17,7 @@ from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
 from dynamo.kernel.repair.partition_sync import RepairCounters
 from dynamo.kernel.repair.scrub import Scrubber
+from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Engine

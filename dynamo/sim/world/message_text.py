@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.gossip.codec import BadDatagram, GossipCodec
+from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec
 from dynamo.kernel.gossip.swim.messages import KINDS
 from dynamo.node.messages import PEER_MESSAGES
 

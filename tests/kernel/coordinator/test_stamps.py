@@ -13,7 +13,8 @@ from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.stamps import read_stamps
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
-from dynamo.kernel.wire.peer_messages import PeerReply, StampRead, StampReply
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 from tests.support.cluster import TestCluster
 
 

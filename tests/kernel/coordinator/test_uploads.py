@@ -21,7 +21,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
 )
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.peers.transfer import TELL_AGAIN_S, deliver_record
+from dynamo.kernel.replica.transfer import TELL_AGAIN_S, deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import ChunksDiscard
 from dynamo.rest.write_headers import check_digests

@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.errors import BadRequest, NotReady, QuorumNotMet, StorageFull
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.peers.transfer import TELL_AGAIN_S
+from dynamo.kernel.replica.transfer import TELL_AGAIN_S
 from dynamo.kernel.wire.peer_messages import Merge, Reserve
 from tests.support.cluster import TestCluster
 

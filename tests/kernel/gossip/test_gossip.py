@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.udp import Port
 
-from dynamo.kernel.gossip.codec import VERSION, GossipCodec
+from dynamo.kernel.gossip.datagram_codec import VERSION, GossipCodec
 from dynamo.kernel.gossip.swim.effects import (
     GossipStopped,
     MemberChanged,

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.gossip.codec import (
+from dynamo.kernel.gossip.datagram_codec import (
     STATE_BYTES_MAX,
     BadDatagram,
     GossipCodec,

@@ -17,14 +17,8 @@ from dynamo.kernel.peers import batch_queue as lane_module
 from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, BatchQueue
 from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.peer_messages import (
-    BucketRead,
-    ErrorReply,
-    Merge,
-    MergeReply,
-    PeerReply,
-    PeerRequest,
-)
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import BucketRead, ErrorReply, Merge, MergeReply
 from dynamo.ops.metrics.gauges import crowded
 
 

@@ -13,8 +13,8 @@ from twisted.internet.protocol import Protocol
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 
-from dynamo.kernel.peers.http_client import peer_client, peer_url
 from dynamo.kernel.peers.peer_agent import IDLE_MAX, IDLE_S, PeerAgent
+from dynamo.kernel.peers.treq_client import peer_client, peer_url
 from tests.support.logs import hearing
 
 ADDRESS = "127.0.0.1:7001"

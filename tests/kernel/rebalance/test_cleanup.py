@@ -13,9 +13,9 @@ from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.peers import tree_responder
 from dynamo.kernel.rebalance import cleanup as clearing_module
 from dynamo.kernel.rebalance.cleanup import RETRY_S
+from dynamo.kernel.replica import tree_responder
 from dynamo.kernel.storage.records import actor_epochs, purge
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.wire import peer_messages

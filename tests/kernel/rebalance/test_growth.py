@@ -12,7 +12,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.model.size_limits import CHUNKS_MAX, RECORD_BYTES_MAX, VERSIONS_MAX, size_of
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
-from dynamo.kernel.peers.local import REPLIES_BYTES_MAX, fit_replies
+from dynamo.kernel.replica.local import REPLIES_BYTES_MAX, fit_replies
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.error_codec import AGAIN
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply, ReadReply

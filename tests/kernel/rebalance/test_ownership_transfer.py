@@ -11,9 +11,9 @@ import pytest
 from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.peers.transfer import other_members
 from dynamo.kernel.rebalance import partition_pull, pull_pass
 from dynamo.kernel.rebalance.partition_pull import GRANT_S, LOST_RETRY_S, NO_ROOM, RETRY_S
+from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import TestCluster, body_of

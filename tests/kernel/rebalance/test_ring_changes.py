@@ -20,7 +20,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutPrepare
-from dynamo.kernel.wire.peer_messages import PeerRequest
+from dynamo.kernel.wire.message import PeerRequest
 from dynamo.ops.problems.self_check import underway
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode

@@ -167,7 +167,7 @@ def test_an_empty_owner_gets_all_its_records_back() -> None:
 
 def test_long_key_lists_are_read_in_several_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """If an answer was cut off, the next request continues after its last key."""
-    monkeypatch.setattr("dynamo.kernel.peers.tree_responder.KEYS_MAX", 2)
+    monkeypatch.setattr("dynamo.kernel.replica.tree_responder.KEYS_MAX", 2)
     monkeypatch.setattr(partition_sync, "KEYS_AT_ONCE", 1)
     cluster = TestCluster(3)
     for i in range(300):

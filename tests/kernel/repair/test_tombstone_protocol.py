@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.peers.fences import RequestFences
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
+from dynamo.kernel.replica.fences import RequestFences
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from tests.kernel.model.test_record import REPLICAS, History, World
 from tests.support.examples import examples

@@ -19,7 +19,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.site import Site
 from dynamo.kernel.hosts import index_of
-from dynamo.kernel.peers.read_dependencies import is_there
+from dynamo.kernel.replica.read_dependencies import is_there
 from dynamo.runtime.memory_budget import MemoryBudget
 
 LATE_S = 0.5

@@ -15,9 +15,9 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.peers.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
 from dynamo.kernel.quorum.counting import JointQuorum, fault_clause
 from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.replica.transfer import ASK_MAX, Fetch, send_missing_chunks, tell_until_heard
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
 from dynamo.runtime.memory_budget import MemoryLease
 

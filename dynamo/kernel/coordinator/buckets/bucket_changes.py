@@ -53,13 +53,8 @@ from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.formats.entries import ADMIN, REMOTE_MARK, bucket_id_of_right
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.peer_messages import (
-    BucketClaim,
-    BucketClaimReply,
-    BucketForward,
-    PeerReply,
-    PeerRequest,
-)
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, BucketForward
 from dynamo.log import make_logger
 
 AWAY_S = 1.0
@@ -96,7 +91,7 @@ class BucketCoordinator:
 
     def handlers(self) -> dict[type[PeerRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         """Return the functions that answer peers, for
-        `dynamo.kernel.peers.local.LocalReplica.handlers`."""
+        `dynamo.kernel.replica.local.LocalReplica.handlers`."""
         return {BucketClaim: self.ballots.grant, BucketForward: self.register.pass_on}
 
     async def find(self, name: str) -> Bucket:

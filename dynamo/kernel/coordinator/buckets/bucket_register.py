@@ -28,13 +28,8 @@ from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.poll import Poll
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.peer_messages import (
-    BucketForward,
-    BucketMerge,
-    BucketRead,
-    BucketsReply,
-    PeerReply,
-)
+from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.peer_messages import BucketForward, BucketMerge, BucketRead, BucketsReply
 
 NAMESPACE = b"buckets!"
 """The bucket id under which the names of buckets themselves are placed on the ring."""

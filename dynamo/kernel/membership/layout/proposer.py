@@ -22,7 +22,7 @@ from dynamo.kernel.ring.layout.paxos import (
     next_ballot,
 )
 from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 ANSWER_S = 1.5
 """Seconds that an acceptor may take to answer."""

@@ -48,7 +48,7 @@ from dynamo.kernel.ring.layout.paxos import AcceptorState, decided_alone
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Run
 

@@ -18,7 +18,8 @@ as `n1~1~2` and then `n1~1~3` (`dynamo.kernel.model.actors`). A new epoch starts
 - too many reserved dots still wait for their versions.
 
 Purging a tombstone needs no new epoch, because all nodes forget it
-(`dynamo.kernel.peers.tombstone_responder`). Instead a minimum is stored. The counters and stamps of
+(`dynamo.kernel.replica.tombstone_responder`). Instead a minimum is stored. The counters and stamps
+of
 all later writes lie above it.
 """
 

@@ -26,12 +26,12 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.peers.fences import RequestFences
+from dynamo.kernel.replica.fences import RequestFences
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import control_messages
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 GRAVES_MAX = 1024
 """Keys in one request."""

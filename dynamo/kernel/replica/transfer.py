@@ -13,8 +13,9 @@ from twisted.python.failure import Failure
 from dynamo.errors import MissingChunks, PeerFault, PeerUnreachable, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
-from dynamo.kernel.peers.chunk_verification import confirm_chunks
+from dynamo.kernel.replica.chunk_verification import confirm_chunks
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.message import PeerRequest
 
 ASK_MAX = 1000
 """Chunks that one request asks about."""
@@ -27,7 +28,7 @@ Fetch = Callable[[bytes], Awaitable[bytes]]
 
 
 def tell_until_heard(
-    target: Replica, op: peer_messages.PeerRequest, clock: IReactorTime, tries: int = TELL_TRIES
+    target: Replica, op: PeerRequest, clock: IReactorTime, tries: int = TELL_TRIES
 ) -> None:
     """Send a request whose answer nobody needs. Repeat it while the target is out of reach."""
 

@@ -18,15 +18,15 @@ from dynamo.kernel.model.bucket import first_page
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.peers.chunk_verification import answer_verify
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
-from dynamo.kernel.peers.tree_responder import TreeResponder
+from dynamo.kernel.replica.chunk_verification import answer_verify
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import error_codec, peer_messages
 from dynamo.kernel.wire.error_codec import AGAIN
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 Handler = Callable[[Any], Any]
 """Returns the reply to a request, or a Deferred of it if another thread has to work for it."""

@@ -6,9 +6,9 @@ import pytest
 
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.peers.chunk_verification import VERIFIED_AT_ONCE, answer_verify
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.repair.hinted_handoff import CONFIRMED_AT_ONCE
+from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, answer_verify
 from dynamo.kernel.wire.peer_messages import ChunksVerify
 from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, transfer

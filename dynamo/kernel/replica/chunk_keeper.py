@@ -17,7 +17,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
+from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 
 LOOK_S = 15.0
 """Seconds between two checks for downloads and uploads that have not been heard of for too long."""

@@ -6,7 +6,7 @@ There are four reasons for that:
 - This node lost its disk, and has not copied everything back from the other owners yet
   (`dynamo.kernel.ring.recovery`).
 - This node owns the key only since its bucket's number of copies was changed
-  (`dynamo.kernel.peers.new_owners`).
+  (`dynamo.kernel.replica.new_owners`).
 - The reads switched to a new ring while this node was down. It has not stored the new layout yet,
   and lacks the data that it owns only by the new ring.
 
@@ -26,8 +26,8 @@ import attrs
 
 from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.peers.new_owners import NewOwners
 from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState

@@ -12,6 +12,7 @@ from dynamo.errors import Corrupt, MissingChunks, PeerBroke, PeerRefused, Storag
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.message import PeerReply
 
 VERIFIED_AT_ONCE = 8
 """Chunks that one request makes a node read."""
@@ -32,7 +33,7 @@ async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[byt
     return found
 
 
-async def answer_verify(holder: Replica, op: peer_messages.ChunksVerify) -> peer_messages.PeerReply:
+async def answer_verify(holder: Replica, op: peer_messages.ChunksVerify) -> PeerReply:
     """Answer a request to verify chunks. Those beyond the limit count as not verified."""
     found = await read_each(holder, op.digests[:VERIFIED_AT_ONCE])
     return peer_messages.ChunksReply((*found, *op.digests[VERIFIED_AT_ONCE:]))

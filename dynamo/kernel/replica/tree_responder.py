@@ -14,8 +14,8 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
-from dynamo.kernel.peers.earlier_writes import EarlierWrites
-from dynamo.kernel.peers.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.earlier_writes import EarlierWrites
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -24,7 +24,7 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.peer_messages import PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 PARTITIONS_MAX = 1024
 NODES_MAX = 256

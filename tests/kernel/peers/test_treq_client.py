@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 from twisted.web.client import URI
 
-from dynamo.kernel.peers.http_client import peer_client, peer_url
+from dynamo.kernel.peers.treq_client import peer_client, peer_url
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from dynamo.kernel.peers.key_locks import KeyLocks
+from dynamo.features.conditions.key_locks import KeyLocks
 
 FILE = (b"bucket", b"key")
 
