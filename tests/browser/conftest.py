@@ -11,6 +11,7 @@ import pytest
 from tests.support.browser import Browser, Page
 from tests.support.console_server import ConsoleServer
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.served_cluster import ServedCluster
 
 Open = Callable[..., Page]
 
@@ -38,14 +39,20 @@ def serve() -> Iterator[Callable[[MadeUpCluster], ConsoleServer]]:
 
 @pytest.fixture
 def show(browser: Browser, serve: Callable[[MadeUpCluster], ConsoleServer]) -> Iterator[Open]:
-    """Return a function that opens a page of a server, or of a made-up cluster.
+    """Return a function that opens a page of a server or of a cluster.
 
     At the end no page may have had an error.
     """
     pages: list[Page] = []
+    served = ExitStack()
 
-    def open_page(shown: MadeUpCluster | ConsoleServer, path: str = "", **options: Any) -> Page:
-        server = shown if isinstance(shown, ConsoleServer) else serve(shown)
+    def open_page(
+        shown: ServedCluster | MadeUpCluster | ConsoleServer, path: str = "", **options: Any
+    ) -> Page:
+        server = serve(shown) if isinstance(shown, MadeUpCluster) else shown
+        if isinstance(server, ServedCluster):
+            server.open()
+            served.callback(server.close)
         page = browser.open(f"{server.url}#/{path}", **options)
         pages.append(page)
         page.wait("document.querySelector('main > :not(.late)')")
@@ -55,6 +62,7 @@ def show(browser: Browser, serve: Callable[[MadeUpCluster], ConsoleServer]) -> I
     errors = [error for page in pages for error in page.errors if not is_expected(error)]
     for page in pages:
         page.close()
+    served.close()
     assert errors == []
 
 

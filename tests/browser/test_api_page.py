@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from tests.browser.conftest import Open
-from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.served_cluster import ServedCluster
 
 OPEN_ALL = "document.querySelectorAll('.route > summary').forEach(each => each.click())"
 UNFOLD = "document.querySelectorAll('.operation details').forEach(each => { each.open = true; })"
 
 
 def test_each_operation_can_be_found_and_opened(show: Open) -> None:
-    page = show(MadeUpCluster(3), "api", width=400)
+    page = show(ServedCluster(1), "api", width=400)
     page.wait_for_text("/create/file/")
     count = page.js(
         "fetch('openapi.json').then(answer => answer.json())"

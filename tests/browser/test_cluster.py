@@ -2,24 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from tests.browser.conftest import Open
 from tests.support.browser import Page
-from tests.support.console_server import ConsoleServer
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.served_cluster import PARTITIONS, ServedCluster
 
 SOON_S = 1.0
 """A page shows an event this soon after the node has sent it."""
 
-Serve = Callable[[MadeUpCluster], ConsoleServer]
+NOTICED_S = 15.0
+"""Virtual seconds in which the members find out that one of them is dead."""
 
 
 def row(name: str) -> str:
     """Return the JavaScript expression for the table's row of a node."""
     rows = "[...document.querySelectorAll('.nodes tbody tr')]"
     return f"{rows}.find(row => row.innerText.startsWith('{name}'))"
+
+
+def cluster_without(size: int, *names: str) -> ServedCluster:
+    cluster = ServedCluster(size)
+    for name in names:
+        cluster.kill(name)
+    cluster.run(NOTICED_S)
+    return cluster
+
+
+def members(cluster: ServedCluster, after_s: float = 0.0) -> dict[str, str]:
+    """Return the role of each member, as n1 tells it."""
+    with cluster:
+        cluster.run(after_s)
+        return {each["name"]: each["role"] for each in cluster.ask("/v1/cluster")["members"]}
 
 
 def tab_to(page: Page, label: str) -> None:
@@ -72,7 +85,7 @@ def test_a_joining_node_shows_what_it_has_and_what_is_on_its_way(show: Open) -> 
 
 
 def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> None:
-    page = show(MadeUpCluster(5))
+    page = show(ServedCluster(5))
     page.wait("document.querySelector('.place')")
     page.point(".node[aria-label^=n2]")
     page.wait("document.querySelector('.place.mine')")
@@ -84,27 +97,24 @@ def test_pointing_shows_what_a_node_owns_and_who_owns_a_place(show: Open) -> Non
     assert page.text(".ring-card .card-head .dim").startswith("copies on n")
 
 
-def test_a_dead_node_is_removed_with_the_keyboard_alone(show: Open, serve: Serve) -> None:
-    cluster = MadeUpCluster(5)
-    cluster.kill("n3")
-    server = serve(cluster)
-    page = show(server)
+def test_a_dead_node_is_removed_with_the_keyboard_alone(show: Open) -> None:
+    cluster = cluster_without(5, "n3")
+    page = show(cluster)
     page.wait("document.querySelector('.headline button')")
     tab_to(page, "Gone for good?")
     page.press("Enter")
     page.wait("document.querySelector('dialog[open]')?.innerText.includes('2 or more')")
-    assert cluster.posted == [], "Nothing happens before somebody has seen the plan."
+    assert members(cluster)["n3"] == "active", "Nothing happens before somebody has seen the plan."
     tab_to(page, "Remove n3")
     page.press("Enter")
     page.wait("!document.querySelector('dialog[open]')")
-    assert cluster.posted == [("/v1/cluster/remove", {"name": "n3"})]
-    assert page.js("document.activeElement.innerText") == "Gone for good?"
+    assert list(members(cluster, 30)) == ["n1", "n2", "n4", "n5"]
+    page.wait("document.querySelectorAll('.nodes tbody tr').length === 4")
 
 
-def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open, serve: Serve) -> None:
-    cluster = MadeUpCluster(3)
-    server = serve(cluster)
-    page = show(server, "node/n1")
+def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open) -> None:
+    cluster = ServedCluster(3)
+    page = show(cluster, "node/n1")
     page.wait("document.querySelector('.title button')")
     page.click(".title button")
     page.wait("document.querySelector('dialog .notice')")
@@ -112,23 +122,22 @@ def test_fewer_copies_than_wanted_have_to_be_asked_for(show: Open, serve: Serve)
     assert notice == "Without n1 there are 2 members for 3 copies: add a node first."
     page.click("dialog .danger")
     page.wait("!document.querySelector('dialog[open]')")
-    assert cluster.posted == [("/v1/cluster/leave", {"force": True})]
+    assert members(cluster)["n1"] == "leaving"
 
 
 def test_nodes_that_cannot_be_removed_are_to_be_replaced(show: Open) -> None:
     """Too few others would be left for all copies."""
     for count, verb in ((4, "replace"), (5, "remove")):
-        cluster = MadeUpCluster(count)
-        cluster.kill("n3")
-        cluster.kill("n4")
-        page = show(cluster)
+        page = show(cluster_without(count, "n3", "n4"))
         page.wait("document.querySelector('.place') && document.querySelector('.problems')")
         advice = f"Start n3 and n4, or {verb} what is gone for good."
         page.wait(f"document.querySelector('.problems').textContent.includes({advice!r})")
 
 
 def test_the_key_slash_finds_a_file(show: Open) -> None:
-    page = show(MadeUpCluster(5))
+    cluster = ServedCluster(5)
+    cluster.fill("photos", "harbour at dusk.jpg", "harbour.jpg", "notes.md")
+    page = show(cluster)
     page.wait("document.querySelector('.nodes td')")
     page.press("/")
     assert page.js("document.activeElement.type") == "search"
@@ -142,31 +151,34 @@ def test_the_key_slash_finds_a_file(show: Open) -> None:
 
 
 def test_a_task_is_paused_and_resumed(show: Open) -> None:
-    cluster = MadeUpCluster(3)
+    cluster = ServedCluster(3)
     page = show(cluster, "node/n1")
     page.click("[aria-label='Pause: Look for damage on the disk']")
     page.wait("document.querySelector('.work .warn')?.innerText === 'paused'")
+    assert paused(cluster) == ["scrub"]
     page.js("location.hash = '#/'")
     page.wait("document.querySelector('.headline button')?.innerText === 'Resume it'")
     page.click(".headline button")
     page.wait("document.querySelector('h1').innerText === 'All is well.'")
-    assert [path for path, _ in cluster.posted] == [
-        "/v1/background/scrub/pause",
-        "/v1/background/scrub/resume",
-    ]
+    assert paused(cluster) == []
+
+
+def paused(cluster: ServedCluster) -> list[str]:
+    with cluster:
+        tasks = cluster.ask("/v1/background")["tasks"]
+    return [task["name"] for task in tasks if task["state"] == "paused"]
 
 
 def test_the_table_beside_the_ring_says_the_same(show: Open) -> None:
-    cluster = MadeUpCluster(5)
-    cluster.kill("n3")
+    cluster = cluster_without(5, "n3")
+    partitions = cluster.ask("/v1/problems")["partitions"]
     page = show(cluster)
     page.click(".ring-table summary")
     page.wait("document.querySelectorAll('.ring-table tbody tr').length === 5")
     first = page.js(
         "[...document.querySelectorAll('.ring-table tbody tr')].map(r => r.cells[2].innerText)"
     )
-    assert sum(int(count) for count in first) == 1024
-    partitions: Any = cluster.problems()["partitions"]
+    assert sum(int(count) for count in first) == PARTITIONS
     assert f"{partitions['whole']} have all copies" in page.text(".ring-table p").replace(",", "")
 
 
@@ -188,7 +200,7 @@ def test_the_demo_can_be_broken_and_mended(show: Open) -> None:
 
 
 def test_no_bar_to_break_a_real_cluster(show: Open) -> None:
-    page = show(MadeUpCluster(3))
+    page = show(ServedCluster(3))
     page.wait("document.querySelector('.nodes td')")
     page.wait("performance.getEntriesByName(new URL('demo/state', location).href).length")
     assert not page.js("document.querySelector('.demo-bar')")

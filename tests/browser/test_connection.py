@@ -8,6 +8,7 @@ from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.console_server import ConsoleServer
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.served_cluster import ServedCluster
 
 Serve = Callable[[MadeUpCluster], ConsoleServer]
 
@@ -35,15 +36,17 @@ REDRAW = """import(new URL("console/app.js", location)).then(({redraw}) => new P
 """Draws the page in so many frames, one after the other."""
 
 
-def test_when_the_node_dies_the_page_says_so_and_names_others(show: Open, serve: Serve) -> None:
-    server = serve(MadeUpCluster(5))
-    page = show(server)
+def test_when_the_node_dies_the_page_says_so_and_names_others(show: Open) -> None:
+    cluster = ServedCluster(3)
+    page = show(cluster)
     page.wait("document.querySelector('.nodes td')")
-    server.silent = True
+    with cluster:
+        cluster.kill("n1")
     page.wait("document.querySelector('[role=alert]')")
     assert page.text("[role=alert]").startswith("n1 does not answer.")
-    assert page.js("document.querySelector('[role=alert] a').href") == "http://127.0.0.1:8002/#/"
-    server.silent = False
+    assert page.js("document.querySelector('[role=alert] a').href") == "http://10.0.0.3:8001/#/"
+    with cluster:
+        cluster.start("n1")
     page.wait("!document.querySelector('[role=alert]')", 15)
 
 
@@ -171,7 +174,7 @@ def memory(page: Page) -> tuple[int, int]:
 
 
 def test_the_first_page_needs_few_files_and_says_that_it_loads(show: Open) -> None:
-    page = show(MadeUpCluster(5))
+    page = show(ServedCluster(3))
     page.wait("document.querySelector('.ring .place')")
     assert len({url for url in page.requested if "/console/" in url}) <= 4
     origin = page.js("location.origin")
@@ -182,7 +185,9 @@ def test_the_first_page_needs_few_files_and_says_that_it_loads(show: Open) -> No
 
 
 def test_a_page_that_does_not_arrive_says_so(show: Open) -> None:
-    page = show(MadeUpCluster(3))
+    cluster = ServedCluster(1)
+    cluster.fill("photos")
+    page = show(cluster)
     page.call("Network.setBlockedURLs", urls=["*/files_page.js"])
     page.click("nav a[href='#/files']")
     page.wait_for_text("The node did not send this page.")

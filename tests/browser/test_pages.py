@@ -7,6 +7,7 @@ import pytest
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.made_up_cluster import MadeUpCluster
+from tests.support.served_cluster import ServedCluster
 
 PAGES = {
     "": "n3 is away. Nothing is refused, nothing is lost.",
@@ -57,6 +58,15 @@ CONTRAST = """(() => {
   }
   return poor;
 })()"""
+
+
+DRAFTS = [f"draft {number}" for number in range(1000, 1250)]
+
+
+def node_with(bucket: str, *keys: str) -> ServedCluster:
+    cluster = ServedCluster(1)
+    cluster.fill(bucket, *keys)
+    return cluster
 
 
 def cluster_without_n3() -> MadeUpCluster:
@@ -133,7 +143,7 @@ def test_nodes_that_are_named_like_their_hosts_can_be_told_apart(show: Open) -> 
 
 
 def test_the_next_page_of_files_is_shown_from_its_beginning(show: Open) -> None:
-    page = show(MadeUpCluster(1), "files/texts")
+    page = show(node_with("texts", *DRAFTS), "files/texts")
     page.wait("document.querySelector('.list .pager')")
     page.js("scrollTo(0, document.body.scrollHeight)")
     page.click_button("Next")
@@ -154,7 +164,7 @@ def test_a_key_can_be_pasted_as_the_log_shows_it(show: Open) -> None:
 
 
 def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: Open) -> None:
-    page = show(MadeUpCluster(3), "files")
+    page = show(ServedCluster(1), "files")
     page.click_button("New bucket")
     page.wait("document.activeElement.name === 'name'")
     nodes = page.call("Accessibility.getFullAXTree")["nodes"]
@@ -174,7 +184,7 @@ def test_a_dialog_has_a_name_and_tells_its_error_even_after_it_was_closed(show: 
 
 
 def test_of_names_that_somebody_looked_for_only_those_are_deleted(show: Open) -> None:
-    cluster = MadeUpCluster(3)
+    cluster = node_with("texts", *DRAFTS, "final")
     page = show(cluster, "files/texts/")
     page.wait("document.querySelector('.tools input')")
     page.js("document.querySelector('.tools input').focus()")
@@ -188,12 +198,13 @@ def test_of_names_that_somebody_looked_for_only_those_are_deleted(show: Open) ->
     page.js("document.querySelector('dialog [name=sure]').click()")
     page.click_button("Delete everything", "dialog")
     page.wait_for_text("Deleted 250 files", 60)
-    assert len(cluster.deleted) == 250
-    assert not any(path.endswith("final") for path in cluster.deleted)
+    with cluster:
+        files = cluster.ask("/v1/buckets/texts/objects")["objects"]
+    assert [file["key"] for file in files] == ["final"]
 
 
 def test_names_that_differ_by_a_space_at_the_end_look_different(show: Open) -> None:
-    page = show(MadeUpCluster(3), "files/alike/")
+    page = show(node_with("alike", "note", "note "), "files/alike/")
     page.wait("document.querySelector('.list tbody')")
     assert page.js("[...document.querySelectorAll('.list bdi')].map(name => name.innerText)") == [
         "note",
@@ -202,7 +213,7 @@ def test_names_that_differ_by_a_space_at_the_end_look_different(show: Open) -> N
 
 
 def test_the_panel_of_deletes_hides_no_button(show: Open) -> None:
-    page = show(MadeUpCluster(3), "files/texts/", width=400)
+    page = show(node_with("texts", *DRAFTS[:30]), "files/texts/", width=400)
     page.wait("document.querySelector('.bucket button')")
     page.click(".list tbody [type=checkbox]")
     page.click_button("Delete", ".tools")
@@ -213,8 +224,7 @@ def test_the_panel_of_deletes_hides_no_button(show: Open) -> None:
 
 
 def test_an_unknown_address_and_an_unknown_node_are_no_dead_ends(show: Open) -> None:
-    cluster = MadeUpCluster(3)
-    page = show(cluster, "nothing/here")
+    page = show(ServedCluster(3), "nothing/here")
     page.wait("document.querySelector('.nodes td')")
     page.js("location.hash = '#/node/%'")
     page.wait("document.body.innerText.includes('There is no node with this name.')")

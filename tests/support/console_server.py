@@ -2,7 +2,8 @@
 
     python -m tests.support.console_server --port 8000 --members 1000 --away n3 --demo
 
-The tests of the console use it. A person can look at the pages with it, without any node.
+The tests of the console use it for states that `ServedCluster` cannot reach cheaply.
+A person can look at the pages with it, without any node.
 """
 
 from __future__ import annotations
@@ -24,11 +25,7 @@ from tests.support.made_up_cluster import MadeUpCluster
 from tests.support.routes import find_apis
 
 JSON = "application/json"
-BUCKETS = {
-    "photos": ["harbour at dusk.jpg", "harbour.jpg", "notes.md", "2026/regatta.mp4"],
-    "alike": ["note", "note "],
-    "texts": [*(f"draft {number}" for number in range(1000, 1250)), "final"],
-}
+BUCKETS = {"photos": ["harbour at dusk.jpg", "harbour.jpg", "notes.md", "2026/regatta.mp4"]}
 
 
 class ConsoleServer(ThreadingHTTPServer):
@@ -41,8 +38,7 @@ class ConsoleServer(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", port), Handler)
         self.cluster = cluster
         self.url = f"http://127.0.0.1:{self.server_address[1]}/"
-        self.silent = False
-        """True to end all streams and to answer nothing, like a killed node."""
+        self.is_closed = False
         self.streams = True
         """False to refuse streams of events, like a node that serves too many."""
         self.busy = False
@@ -59,7 +55,7 @@ class ConsoleServer(ThreadingHTTPServer):
 
     def close(self) -> None:
         """End all streams and stop."""
-        self.silent = True
+        self.is_closed = True
         self.shutdown()
         self.server_close()
 
@@ -78,9 +74,6 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
-        if self.server.silent:
-            self.close_connection = True
-            return
         url = urlsplit(self.path)
         given = dict(parse_qsl(url.query))
         parts = [unquote(part) for part in url.path.strip("/").split("/")]
@@ -96,22 +89,10 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        if self.server.silent:
-            self.close_connection = True
-            return
         told, cluster = json.loads(body or b"{}"), self.server.cluster
-        cluster.posted.append((self.path, told))
         parts = self.path.strip("/").split("/")
-        if parts[:2] == ["v1", "background"]:
-            (cluster.paused.add if parts[3] == "pause" else cluster.paused.discard)(parts[2])
-            cluster.publish("problems", cluster.problems())
-        elif parts[0] == "demo" and cluster.demo is not None:
+        if parts[0] == "demo" and cluster.demo is not None:
             self._break(parts[1], told.get("name", ""))
-        self._answer(200, {"status": "Success"})
-
-    def do_DELETE(self) -> None:
-        """Only note what should be deleted."""
-        self.server.cluster.deleted.append(unquote(self.path))
         self._answer(200, {"status": "Success"})
 
     def _break(self, how: str, name: str) -> None:
@@ -152,11 +133,8 @@ class Handler(BaseHTTPRequestHandler):
             case ["v1", "buckets"]:
                 return {"buckets": [{"name": name} for name in BUCKETS]}
             case ["v1", "buckets", bucket, "objects"]:
-                prefix, after = given.get("prefix", ""), given.get("start_after", "")
-                keys = [k for k in BUCKETS.get(bucket, []) if k.startswith(prefix) and k > after]
-                page = keys[: int(given.get("limit", 1000))]
-                last = page[-1] if len(page) < len(keys) else None
-                return {"objects": [{"key": key} for key in page], "prefixes": [], "next": last}
+                files = [{"key": key} for key in BUCKETS.get(bucket, [])]
+                return {"objects": files, "prefixes": [], "next": None}
             case ["v1", "buckets", _, "deleted"]:
                 return {"versioning": "off", "objects": [], "prefixes": [], "next": None}
             case ["demo", "state"] if cluster.demo is not None:
@@ -219,7 +197,7 @@ class Handler(BaseHTTPRequestHandler):
             self._send("members", {"members": list(cluster.members.values())})
             self._send("traffic", cluster.traffic())
             self._send("problems", cluster.problems())
-            while not self.server.silent:
+            while not self.server.is_closed:
                 try:
                     event = events.get(timeout=0.5)
                 except queue.Empty:

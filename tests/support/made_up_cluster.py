@@ -1,5 +1,8 @@
 """A made-up cluster for tests of the console: members, a ring, problems and events.
 
+It shows states that a cluster in memory (`tests.support.served_cluster`) cannot reach cheaply: a
+thousand members, terabytes, yesterday's events, or names that no node accepts.
+
 It does what a test or a person tells it to do, such as `kill("n3")`, and answers in the shapes of
 `/v1`. The sentences of its problems come from the real rules.
 """
@@ -74,10 +77,6 @@ class MadeUpCluster:
         """The state of each process, if this plays a demo."""
         self.visitor = "everybody"
         """The browser's kind in `/v1/access`: "everybody", "nobody" or "admin"."""
-        self.posted: list[tuple[str, Any]] = []
-        """The path and the body of each POST."""
-        self.deleted: list[str] = []
-        """The path of each DELETE."""
         self.members = {n: self._member(n, i, zones) for i, n in enumerate(names)}
         self.owners = self._rows(names)
         self.next_owners: list[list[int]] | None = None
@@ -252,18 +251,13 @@ class MadeUpCluster:
 
     def plan(self, kind: str, name: str) -> dict[str, Any]:
         moved = self.members[name]["bytes"] if name in self.members else 5 * 10**9
-        few = len(self.members) <= self.copies
-        why = (
-            f"Without {name} there are {len(self.members) - 1} members for {self.copies} copies: "
-            'add a node first, or send {"force": true} to go on with fewer copies.'
-        )
         return {
             "moves": [],
             "more": 0,
             "bytes": moved,
             "lowest_copies": self.copies - bool(self.away),
             "seconds": 184.0,
-            "why_not": why if few and kind != "join" else None,
+            "why_not": None,
         }
 
     def keys(self) -> dict[str, Any]:
