@@ -151,7 +151,7 @@ def test_the_key_slash_finds_a_file(show: Open) -> None:
 
 
 def test_a_task_is_paused_and_resumed(show: Open) -> None:
-    cluster = ServedCluster(3)
+    cluster = ServedCluster(3, secret="without a secret, that is the first problem")
     page = show(cluster, "node/n1")
     page.click("[aria-label='Pause: Look for damage on the disk']")
     page.wait("document.querySelector('.work .warn')?.innerText === 'paused'")
