@@ -21,7 +21,7 @@ from dynamo.features.conditions.take_over import ProposalTakeOver
 from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
-from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.http_client.client import Outbound
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
@@ -33,7 +33,7 @@ from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.task import Lifecycle
-from dynamo.features.mirrors.mirrors_api import MirrorsApi
+from dynamo.features.mirrors.api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.tombstones import CopiedDeletes
@@ -45,7 +45,7 @@ from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
-from dynamo.features.webhooks.sending import Webhooks
+from dynamo.features.webhooks.service import Webhooks
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
@@ -142,7 +142,7 @@ class Features:
     def s3(self) -> ApiRoutes:
         """Return the web application of the S3 port."""
         # Only a node with this port needs these modules, which take long to load.
-        from dynamo.features.s3.s3_api import S3Api
+        from dynamo.features.s3.api import S3Api
         from dynamo.features.s3.store import S3Store
 
         kernel, rng = self._kernel, self._kernel.env.dice()

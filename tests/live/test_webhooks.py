@@ -18,8 +18,8 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from dynamo.config.client_certificates import client_authorities, issue
-from dynamo.features.deliveries.outbound import Outbound
-from dynamo.features.deliveries.targets import DeliveryFailed
+from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.interfaces import DeliveryFailed
 from tests.support.fork_server import die_with_parent
 from tests.support.processes import ROOT, Cluster, free_ports, until
 from tests.support.receiver import notification, rule

@@ -32,7 +32,7 @@ MUTANTS = (
         (),
         (
             Edit(
-                "dynamo.features.mirrors.memory:MirrorMemory._save_announced",
+                "dynamo.features.mirrors.stored_state:MirrorMemory._save_announced",
                 'self._save("sent", until_ms)',
                 'self._save("sent", 1)',
             ),

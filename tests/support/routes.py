@@ -9,7 +9,7 @@ from typing import Any
 import dynamo.features
 import dynamo.ops
 import dynamo.rest
-from dynamo.features.s3.s3_api import S3Api
+from dynamo.features.s3.api import S3Api
 from dynamo.kernel.peers.api import PeerApi
 
 OTHER_PORTS = (PeerApi, S3Api)

@@ -21,7 +21,7 @@ from dynamo.cli.reports.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
 from dynamo.client.words import MISSING, names, number, plural, printable
-from dynamo.features.deliveries.report import print_deliveries
+from dynamo.features.deliveries.status_table import print_deliveries
 
 ROWS_MAX = 20
 """Healthy members that are listed without --all."""

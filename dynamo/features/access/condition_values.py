@@ -16,7 +16,7 @@ from dynamo.features.access.rules.policy_conditions import (
     KEYS_OF_TAGS,
     read_seconds,
 )
-from dynamo.features.s3.tag_rules import OBJECT_TAGS_MAX
+from dynamo.features.tags.rules import OBJECT_TAGS_MAX
 from dynamo.http.query import find_values
 from dynamo.http.request import Request
 

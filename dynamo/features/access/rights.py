@@ -10,7 +10,7 @@ import attrs
 from dynamo.features.access.rules.acl import Acl, decode_acl
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.s3.tag_rules import tags_of
+from dynamo.features.tags.rules import tags_of
 from dynamo.http.request import EVERYBODY, Request
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of

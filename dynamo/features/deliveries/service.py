@@ -15,9 +15,10 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import DeferredList, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.features.deliveries.follower import Follower, FollowerTools, TargetTurns, name_delivery
+from dynamo.features.deliveries.coroutine_group import RunningWork
+from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.interfaces import TargetKind
 from dynamo.features.deliveries.messages import DeliveriesRead, DeliveriesReply
-from dynamo.features.deliveries.outbound import Outbound
 from dynamo.features.deliveries.progress import ProgressRecord
 from dynamo.features.deliveries.rules.deliveries import (
     Delivery,
@@ -26,8 +27,7 @@ from dynamo.features.deliveries.rules.deliveries import (
     sending_order,
 )
 from dynamo.features.deliveries.rules.problems import delivery_problems
-from dynamo.features.deliveries.targets import TargetKind
-from dynamo.features.deliveries.work import RunningWork
+from dynamo.features.deliveries.worker import Follower, FollowerTools, TargetTurns, name_delivery
 from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket

@@ -31,7 +31,7 @@ from dynamo.features.lifecycle.rules import (
     decode_rules,
     is_given_up,
 )
-from dynamo.features.s3.multipart.unfinished import STRICT, remove_upload
+from dynamo.features.s3.multipart.stored_parts import STRICT, remove_upload
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,

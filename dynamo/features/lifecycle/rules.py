@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from dynamo.features.object_lock.rules import why_locked
-from dynamo.features.s3.tag_rules import tags_of
+from dynamo.features.tags.rules import tags_of
 from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version

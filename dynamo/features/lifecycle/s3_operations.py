@@ -20,9 +20,9 @@ from dynamo.features.lifecycle.rules import (
     expiry_of,
 )
 from dynamo.features.object_lock.s3_operations import read_date
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer

@@ -8,7 +8,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchBucket, NotOffered, NotReady
-from dynamo.features.mirrors.rules.mirrors import Remote
+from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.features.secrets.rules import NONCE_BYTES, seal, unseal
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator

@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import NoSuchBucket, Refused
-from dynamo.features.mirrors.rules.mirrors import (
+from dynamo.features.mirrors.rules.configuration import (
     Remote,
     bad_mirror,
     check_bucket_there,
@@ -22,7 +22,7 @@ from dynamo.http.certificates import read_authorities
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes
+from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_prefix
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from dynamo.features.mirrors.receiving import Receiver, greet
+from dynamo.features.mirrors.receive_from_cluster import Receiver, greet
 from dynamo.features.mirrors.rules.offers import OFFERS_MAX, REQUEST_BYTES_MAX, Offers
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error

@@ -9,16 +9,16 @@ import attrs
 import msgspec
 
 from dynamo.errors import Refused
-from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
-from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.features.feed.rules.changes import EVERYTHING
-from dynamo.features.mirrors.copier import Abilities, Copier, prepare
-from dynamo.features.mirrors.memory import MirrorMemory
-from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket
 from dynamo.features.mirrors.remotes import Remotes
-from dynamo.features.mirrors.rules.mirrors import MirrorRule, Remote, mirrors_of
-from dynamo.features.mirrors.sending import MirrorSender
+from dynamo.features.mirrors.replicator import Abilities, Copier, prepare
+from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, mirrors_of
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
+from dynamo.features.mirrors.sender import MirrorSender
+from dynamo.features.mirrors.stored_state import MirrorMemory
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 

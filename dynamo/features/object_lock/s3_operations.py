@@ -16,11 +16,11 @@ from dynamo.features.object_lock.rules import (
     retention_of,
     why_locked,
 )
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.rights.stored import change_stored, find_allowed
-from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.features.s3.store import S3Store, version_headers
+from dynamo.features.s3.stored_objects import change_stored, find_allowed
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
     child_text,

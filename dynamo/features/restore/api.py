@@ -14,7 +14,7 @@ import msgspec
 from dynamo.errors import BadRequest, NoSuchFile, NoSuchVersion
 from dynamo.features.access.rights import access_of
 from dynamo.features.restore.rules import Keeping
-from dynamo.features.restore.work import (
+from dynamo.features.restore.service import (
     RestoredFile,
     RestoreWork,
     require_change,

@@ -11,7 +11,7 @@ from dynamo.features.access.rights import RequestAccess, StoredRights, stored_ri
 from dynamo.features.access.rules.acl import decode_acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.object_lock.rules import default_retention, retention_of
-from dynamo.features.s3.tag_rules import TAGS
+from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION

@@ -9,7 +9,7 @@ import attrs
 
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.lifecycle.rules import LIFECYCLE, LifecycleRule, decode_rules
-from dynamo.features.s3.tag_rules import TAGS
+from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, read_history, written_ms
 from dynamo.kernel.model.bucket import BucketProperties

@@ -10,8 +10,8 @@ from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.encryption import encryption_headers
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.objects import open_object
-from dynamo.features.s3.rights.stored import find_allowed
 from dynamo.features.s3.store import S3Store, checksums_of, etag_of, version_headers
+from dynamo.features.s3.stored_objects import find_allowed
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.formats.parts import Part

@@ -10,16 +10,16 @@ from dynamo.errors import BucketExists, Replaced
 from dynamo.features.access.rules.acl import decode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
 from dynamo.features.object_lock.rules import encode_lock
+from dynamo.features.s3.access.acls import change_bucket_acl, documents_of_new_bucket
+from dynamo.features.s3.access.users import user_parts
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.listing import decode_token, encode_token
-from dynamo.features.s3.rights.acls import change_bucket_acl, documents_of_new_bucket
-from dynamo.features.s3.rights.users import user_parts
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.tag_rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
+from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, can_lock

@@ -17,14 +17,13 @@ from dynamo.features.encryption.service import (
 )
 from dynamo.features.feed.rules.listening import NOTIFICATION
 from dynamo.features.lifecycle.s3_operations import expiration_headers
-from dynamo.features.s3.bodies import ObjectBody, SentDigests
+from dynamo.features.s3.access.owners import require_owner
+from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
 from dynamo.features.s3.call import S3Call, check_version_id
 from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
 from dynamo.features.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.notes import read_notes
-from dynamo.features.s3.rights.owners import require_owner
-from dynamo.features.s3.rights.stored import Place, find_allowed
 from dynamo.features.s3.store import (
     S3Store,
     checksums_of,
@@ -33,10 +32,11 @@ from dynamo.features.s3.store import (
     stored_meta,
     unsupported,
 )
-from dynamo.features.s3.tag_rules import tags_of
+from dynamo.features.s3.stored_objects import Place, find_allowed
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_answer
-from dynamo.features.webhooks.rules.webhooks import UPLOADED, name_upload
+from dynamo.features.tags.rules import tags_of
+from dynamo.features.webhooks.rules.notification import UPLOADED, name_upload
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload

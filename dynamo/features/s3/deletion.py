@@ -25,7 +25,7 @@ from dynamo.features.s3.delete_conditions import (
     expected_by_headers,
 )
 from dynamo.features.s3.errors import S3Error, code_of
-from dynamo.features.s3.multipart.unfinished import gather
+from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.features.s3.store import READS, WRITES, S3Store, version_headers
 from dynamo.features.s3.uploads import read_document, refuse_unsupported
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer

@@ -7,10 +7,10 @@ import binascii
 from collections.abc import Callable, Iterable, Mapping
 from urllib.parse import quote
 
+from dynamo.features.s3.access.owners import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.rights.owners import owners_in
 from dynamo.features.s3.store import READS, S3Store, etag_of
 from dynamo.features.s3.xml import Name, element, xml_answer
 from dynamo.http.errors import Answer

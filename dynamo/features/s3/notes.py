@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dynamo.features.object_lock.s3_operations import LOCK_HOLD, LOCK_MODE, lock_headers, lock_notes
+from dynamo.features.s3.access.acls import acl_note, require_on_upload
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.rights.acls import acl_note, require_on_upload
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.tag_rules import TAGS
 from dynamo.features.s3.tagging import tagging_headers, tags_of_header
+from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.versions import can_lock

@@ -17,7 +17,6 @@ from dynamo.features.s3.encryption import (
 )
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.notes import note_headers, read_notes
-from dynamo.features.s3.rights.stored import find_allowed
 from dynamo.features.s3.store import (
     META,
     S3Store,
@@ -26,6 +25,7 @@ from dynamo.features.s3.store import (
     new_version_headers,
     version_headers,
 )
+from dynamo.features.s3.stored_objects import find_allowed
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ReadResult

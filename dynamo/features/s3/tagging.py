@@ -6,12 +6,14 @@ from urllib.parse import parse_qsl
 from xml.etree import ElementTree
 
 from dynamo.features.access.condition_values import show_to_policy
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.rights.stored import change_stored, find_allowed
-from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.features.s3.store import S3Store, version_headers
-from dynamo.features.s3.tag_rules import (
+from dynamo.features.s3.stored_objects import change_stored, find_allowed
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.tags.rules import (
     BUCKET_TAGS_MAX,
     OBJECT_TAGS_MAX,
     TAGS,
@@ -20,8 +22,6 @@ from dynamo.features.s3.tag_rules import (
     encode_tags,
     tags_of,
 )
-from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.record import Version
 

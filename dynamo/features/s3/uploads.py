@@ -10,12 +10,12 @@ from msgspec.structs import replace
 
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.features.feed.rules.listening import NOTIFICATION
-from dynamo.features.s3.bodies import FramedBody, ObjectBody, SentDigests, wrong_digest
+from dynamo.features.s3.aws_chunked import FramedBody, ObjectBody, SentDigests, wrong_digest
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import WRITES, S3Store, etag_of, stored_meta, unsupported
-from dynamo.features.webhooks.rules.webhooks import MADE_BY
+from dynamo.features.webhooks.rules.notification import MADE_BY
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dynamo.features.s3.access.owners import owners_in
+from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.listing import (
@@ -12,15 +14,14 @@ from dynamo.features.s3.listing import (
     group_elements,
     name_encoder,
 )
-from dynamo.features.s3.rights.owners import owners_in
-from dynamo.features.s3.settings.configuration import change_configuration
-from dynamo.features.s3.store import READS, S3Store, etag_of
+from dynamo.features.s3.store import READS, S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.rest.object_response import timestamp

@@ -17,7 +17,7 @@ from dynamo.features.versioning.rules.history import written_ms
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes
+from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties

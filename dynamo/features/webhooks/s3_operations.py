@@ -9,9 +9,9 @@ from urllib.parse import unquote_to_bytes
 from xml.etree import ElementTree
 
 from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.settings.configuration import change_configuration, read_configuration
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
@@ -22,7 +22,7 @@ from dynamo.features.s3.xml import (
     require_only,
     xml_answer,
 )
-from dynamo.features.webhooks.rules.webhooks import (
+from dynamo.features.webhooks.rules.notification import (
     EVENTS,
     EXPIRIES,
     EventRule,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.outbound import Outbound
+from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
-from dynamo.features.deliveries.targets import DeliveryFailed
 from dynamo.sim.world.reactor import Reactor
 from dynamo.text.urls import parse_url
 from tests.support.cluster import GossipCluster, body_of

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.mirrors.rules.mirrors import Remote
+from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.features.mirrors.rules.offers import Offer, Offers, Reply
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from tests.features.mirrors.test_mirrors import md5_of

@@ -8,11 +8,11 @@ from collections import Counter
 import pytest
 from twisted.logger import capturedLogs
 
-from dynamo.features.deliveries import follower, service
-from dynamo.features.mirrors import copier, pages
-from dynamo.features.mirrors.other_store import listing
-from dynamo.features.mirrors.other_store.refusals import StoreRefused, StoreRequest
-from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket
+from dynamo.features.deliveries import service, worker
+from dynamo.features.mirrors import paired_listing, replicator
+from dynamo.features.mirrors.s3_client import listing
+from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
 from tests.features.mirrors.test_mirror_last_copies import sites, state_of  # noqa: F401
 from tests.features.mirrors.test_mirror_targets import habit  # noqa: F401
 from tests.features.mirrors.test_mirrors import TAGS
@@ -24,13 +24,13 @@ from tests.support.sites import make_sites, settle
 
 @pytest.fixture
 def small_pages(monkeypatch):
-    for module in (listing, pages):
+    for module in (listing, paired_listing):
         monkeypatch.setattr(module, "PAGE", 2)
 
 
 @pytest.fixture
 def other_sites(monkeypatch):
-    monkeypatch.setattr(copier, "RESOURCE", "unknown")
+    monkeypatch.setattr(replicator, "RESOURCE", "unknown")
     return make_sites(1, 1)
 
 
@@ -139,7 +139,7 @@ def refusing(habit):
 
 def test_more_refused_files_than_are_counted_hold_up_nothing(other_sites, refusing, monkeypatch):
     monkeypatch.setattr(service, "PAGE_MAX", 4)
-    monkeypatch.setattr(follower, "REFUSED_SHARES", 3)
+    monkeypatch.setattr(worker, "REFUSED_SHARES", 3)
     (here, there), (refused, _) = other_sites, refusing
     refused |= {f"bad{number:02}" for number in range(20)}
     for key in (*sorted(refused), "good"):
@@ -184,7 +184,7 @@ def test_a_file_for_which_the_store_has_no_room_is_refused_and_others_pass(sites
 
 
 def test_mirrors_that_wait_for_turns_log_nothing_when_they_are_collected(monkeypatch):
-    monkeypatch.setattr(copier, "RESOURCE", "unknown")
+    monkeypatch.setattr(replicator, "RESOURCE", "unknown")
     here, there = make_sites(1, 1)
     for prefix in "abcdef":
         here.put(prefix)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dynamo.errors import NotReady
-from dynamo.features.mirrors import copier
-from dynamo.features.mirrors.fetching import Fetcher
+from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.fetch import Fetcher
 from tests.support.cluster import body_of
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS
 from tests.support.sites import Site, make_sites, settle
@@ -16,7 +16,7 @@ from tests.support.sites import Site, make_sites, settle
 def sites(request, monkeypatch):
     """Two clusters. In one of two runs, the first takes the second for a store of another kind."""
     if request.param == "other":
-        monkeypatch.setattr(copier, "RESOURCE", "unknown")
+        monkeypatch.setattr(replicator, "RESOURCE", "unknown")
     return make_sites(1, 1)
 
 

@@ -7,15 +7,15 @@ from urllib.parse import quote
 
 import pytest
 
-from dynamo.features.mirrors import copier
-from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket, StoreRefused
+from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, StoreRefused
 from tests.support.sites import make_sites, settle
 
 
 @pytest.fixture
 def sites(monkeypatch):
     """Two clusters, of which the first takes the second for a store of another kind."""
-    monkeypatch.setattr(copier, "RESOURCE", "unknown")
+    monkeypatch.setattr(replicator, "RESOURCE", "unknown")
     return make_sites(1, 1)
 
 

@@ -10,10 +10,10 @@ from random import Random
 import msgspec
 import pytest
 
-from dynamo.features.deliveries.targets import DeliveryFailed
-from dynamo.features.mirrors import copier
-from dynamo.features.mirrors.other_store.remote_bucket import RemoteBucket
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.rules.offers import Offer, Offers, Reply
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
 from tests.support.cluster import body_of
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS, customer_key
 from tests.support.sites import Site, make_sites, settle
@@ -27,7 +27,7 @@ TAGS = b"<Tagging><TagSet><Tag><Key>k</Key><Value>%b</Value></Tag></TagSet></Tag
 @pytest.fixture
 def any_store(monkeypatch):
     """Make mirrors take the other cluster for a store of another kind."""
-    monkeypatch.setattr(copier, "RESOURCE", "unknown")
+    monkeypatch.setattr(replicator, "RESOURCE", "unknown")
 
 
 @pytest.fixture(params=["own", "other"])
@@ -99,7 +99,7 @@ def test_a_mirror_heeds_its_prefix_and_can_keep_deleted_files(differing):
 
 
 def test_a_verification_finds_what_others_did_there_and_mends_it(differing, monkeypatch):
-    for module in ("other_store.listing", "pages"):
+    for module in ("s3_client.listing", "paired_listing"):
         monkeypatch.setattr(f"dynamo.features.mirrors.{module}.PAGE", 2)
     here, there = make_sites(1, 1)
     for key in "abcdef":
@@ -265,8 +265,8 @@ def test_a_write_does_not_come_back(monkeypatch):
     here.mirror_to(there)
     there.mirror_to(here)
     settle(*sites)
-    sent, send = [], copier.Offering._offer
-    monkeypatch.setattr(copier.Offering, "_offer", lambda s, o: sent.extend(o) or send(s, o))
+    sent, send = [], replicator.Offering._offer
+    monkeypatch.setattr(replicator.Offering, "_offer", lambda s, o: sent.extend(o) or send(s, o))
     here.put("file")
     settle(*sites)
     there.ask("DELETE", "/box/file")

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.mirrors.other_store.header_text import (
+from dynamo.features.mirrors.s3_client.header_encoding import (
     is_plain,
     is_same_text,
     read_text,
     spell_plainly,
 )
-from dynamo.features.mirrors.other_store.signing import guess_region
+from dynamo.features.mirrors.s3_client.signing import guess_region
 from dynamo.text.keys import read_store_key
 from dynamo.text.urls import parse_url
 

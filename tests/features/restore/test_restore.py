@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from dynamo.features.restore import restoring, work
+from dynamo.features.restore import contents, service
 from dynamo.rest.object_response import timestamp
 from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS, S3Cluster
@@ -74,8 +74,8 @@ class Box:
 
 
 def test_a_deleted_folder_is_listed_and_comes_back_part_by_part(monkeypatch):
-    monkeypatch.setattr(work, "CHANGED_MAX", 2)
-    monkeypatch.setattr(restoring, "PAGE", 2)
+    monkeypatch.setattr(service, "CHANGED_MAX", 2)
+    monkeypatch.setattr(contents, "PAGE", 2)
     box, large = Box(3), bytes(range(256)) * 1000
     box.write(a__1=b"old", a__2=large, a__b__3=b"", ab=b"other", kept__x=b"x", kept__y=b"y")
     box.write(a__1=b"new")

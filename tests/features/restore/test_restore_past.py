@@ -10,7 +10,7 @@ from random import Random
 import msgspec
 import pytest
 
-from dynamo.features.restore import work
+from dynamo.features.restore import service
 from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.version_changes import change_notes
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
@@ -191,7 +191,7 @@ def test_a_restore_says_what_it_could_not_bring_back():
 
 
 def test_a_file_that_changes_during_a_restore_stays(monkeypatch):
-    monkeypatch.setattr(work, "AT_ONCE", 1)
+    monkeypatch.setattr(service, "AT_ONCE", 1)
     box = Box(3)
     for body in (b"old", None):
         box.write(**dict.fromkeys(("a", "b", "c", "y", "z"), body))

@@ -15,7 +15,8 @@ from dynamo.features.s3.slow_answers import BEAT_S, answer_in_time
 from dynamo.features.s3.xml import answer_error, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes, site
+from dynamo.http.routes import ApiRoutes
+from dynamo.http.site import site
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix

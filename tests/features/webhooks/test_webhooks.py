@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
-from dynamo.features.deliveries.targets import DeliveryFailed
-from dynamo.features.webhooks.sending import WebhookSender
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.webhooks.service import WebhookSender
 from dynamo.http import browser_guard
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.sim.clients.http_client import HttpClient

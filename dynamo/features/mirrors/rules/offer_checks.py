@@ -10,7 +10,7 @@ import msgspec
 from dynamo.errors import BadRequest
 from dynamo.features.access.rules.signature_v4 import CLOCK_S
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
-from dynamo.features.s3.tag_rules import TAGS, encode_tags
+from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.kernel.model.documents import Document, join_documents
 from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION, least_stamp
 from dynamo.kernel.model.formats.parts import PARTS_META, decode_parts

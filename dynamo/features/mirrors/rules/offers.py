@@ -15,7 +15,7 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.features.s3.tag_rules import TAGS
+from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.documents import Document, Documents, join_documents, text_of
 from dynamo.kernel.model.formats.notes import LOCKS, REMOVED
 from dynamo.kernel.model.formats.versions import is_delete_marker

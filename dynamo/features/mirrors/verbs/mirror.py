@@ -19,8 +19,9 @@ from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar, print_table, print_text
 from dynamo.client.verb_names import GroupWithOtherNames
 from dynamo.client.words import names, plural, printable, span
-from dynamo.features.deliveries.report import has_only_refused, name_refused, print_deliveries
-from dynamo.features.mirrors.verbs.comparing import (
+from dynamo.features.deliveries.status_table import has_only_refused, name_refused, print_deliveries
+from dynamo.features.mirrors.verbs.remote import KEY_VARIABLE, rate, read_remote, with_remote
+from dynamo.features.mirrors.verbs.verify_report import (
     VerifiedSums,
     compare,
     describe_decision,
@@ -28,7 +29,6 @@ from dynamo.features.mirrors.verbs.comparing import (
     explain_difference,
     path_of,
 )
-from dynamo.features.mirrors.verbs.remote import KEY_VARIABLE, rate, read_remote, with_remote
 
 Json = Mapping[str, Any]
 

@@ -40,7 +40,7 @@ from dynamo.features.s3.multipart.pending import (
     store_for_upload,
 )
 from dynamo.features.s3.multipart.rights import require_beginning, require_going_on
-from dynamo.features.s3.multipart.unfinished import PARTS_MAX, gather, join_chunks, remove_upload
+from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.store import (
     READS,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from dynamo.features.lifecycle.s3_operations import abort_headers
+from dynamo.features.s3.access.owners import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.listing import form_elements, group_elements, name_encoder
 from dynamo.features.s3.multipart.pending import (
@@ -13,8 +14,7 @@ from dynamo.features.s3.multipart.pending import (
     iter_uploads,
     read_choice,
 )
-from dynamo.features.s3.multipart.unfinished import find_parts
-from dynamo.features.s3.rights.owners import owners_in
+from dynamo.features.s3.multipart.stored_parts import find_parts
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer

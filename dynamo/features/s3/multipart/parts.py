@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dynamo.errors import CallersFault, TooLarge
 from dynamo.features.encryption.rules import NONCE_BYTES, crypt_from
 from dynamo.features.encryption.service import key_kind
-from dynamo.features.s3.bodies import ObjectBody, SentDigests
+from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
 from dynamo.features.s3.copying import copied, read_source, source_headers, source_key
@@ -26,7 +26,7 @@ from dynamo.features.s3.multipart.pending import (
     store_for_upload,
 )
 from dynamo.features.s3.multipart.rights import require_going_on
-from dynamo.features.s3.multipart.unfinished import PARTS_MAX, find_parts
+from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, find_parts
 from dynamo.features.s3.objects import written_headers
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_upload

@@ -18,7 +18,7 @@ from urllib.parse import quote_plus
 import msgspec
 
 from dynamo.features.feed.rules.changes import Change
-from dynamo.features.webhooks.rules.webhooks import (
+from dynamo.features.webhooks.rules.notification import (
     COPY,
     EVENTS,
     EXPIRIES,

@@ -1,0 +1,1 @@
+"""The HTTP client for targets outside the cluster: treq, with the limits that it lacks."""

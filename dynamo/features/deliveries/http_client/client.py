@@ -1,0 +1,262 @@
+"""The only HTTP client with which a node calls anything but a member.
+
+It is treq, on Twisted's agent and pool. It calls only URLs that an operator has allowed, and never
+a port of this cluster (`dialing`). It follows no redirect, keeps no cookie, unpacks no body, and
+gives up on a target that is slow (`exchange`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import attrs
+from treq.client import HTTPClient
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
+from twisted.web.client import URI, Agent, HTTPConnectionPool, ProxyAgent
+from twisted.web.http_headers import Headers, InvalidHeaderName
+from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResponse
+from zope.interface import implementer
+
+from dynamo.config.schema import Proxies
+from dynamo.features.deliveries.http_client.connector import Route, explain_refusal
+from dynamo.features.deliveries.http_client.limits import (
+    ClosedEarly,
+    Patience,
+    TargetAnswer,
+    TargetExchange,
+)
+from dynamo.features.deliveries.http_client.tcp import Dialer
+from dynamo.features.deliveries.http_client.tls import TargetTrust
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.rules.proxies import find_proxy
+from dynamo.http.browser_guard import DELIVERY_HEADER
+from dynamo.text.urls import TargetUrl, parse_url
+
+ANSWER_BYTES_MAX = 64 * 1024
+TIMEOUT_S = 10.0
+
+IDLE_S = 30
+"""Seconds after which an unused connection is closed."""
+
+IDLE_MAX = 256
+"""Unused connections to one target. No target gets more requests at once."""
+
+_ANY_ORIGIN = b"http://target"
+"""Stands for the origin while treq has a URL. treq refuses IPv6 addresses and names with `_`."""
+
+_NO_PROXIES = Proxies()
+
+
+class Outbound:
+    """Makes the clients of all targets of a node.
+
+    `own_ports()` returns the host and the port of everything on which a member listens.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        own_ports: Callable[[], Iterable[tuple[str, int]]],
+        proxies: Proxies = _NO_PROXIES,
+    ) -> None:
+        self.reactor, self.proxies = reactor, proxies
+        self.dialer = Dialer(reactor, own_ports)
+        self._pools: WeakKeyDictionary[_Pool, None] = WeakKeyDictionary()
+
+    def make_client(self, url: str, *, ca: str = "", timeout_s: float = TIMEOUT_S) -> TargetClient:
+        """Return the client for a URL that an operator has allowed.
+
+        `ca` has the authorities to trust in place of the system's, in the PEM format. The target
+        may be silent for `timeout_s` while it takes a request, and has as long for its whole
+        answer. Raises `ValueError` if the URL or `ca` is not valid.
+        """
+        pool = _Pool(self.reactor)
+        self._pools[pool] = None
+        return TargetClient(self, pool, parse_url(url), ca, timeout_s)
+
+    def close(self) -> None:
+        """End all requests, and close all connections."""
+        for pool in list(self._pools):
+            for exchange in list(pool.running):
+                exchange.fail(DeliveryFailed("This node stops.", is_down=True))
+            pool.closeCachedConnections()
+
+
+class TargetClient:
+    """Sends requests to one target. The caller limits how many run at once."""
+
+    def __init__(
+        self, outbound: Outbound, pool: _Pool, url: TargetUrl, ca: str, timeout_s: float
+    ) -> None:
+        self.url = url
+        self._outbound, self._pool, self._timeout_s = outbound, pool, timeout_s
+        self._trust = TargetTrust(url.host, ca) if url.scheme == "https" else None
+        self._route: Route | None = None
+
+    async def request(
+        self,
+        method: bytes,
+        path: bytes,
+        headers: Mapping[bytes, bytes],
+        body: bytes | AsyncIterable[bytes] = b"",
+        *,
+        length: int = 0,
+        answer_bytes_max: int = ANSWER_BYTES_MAX,
+        answer_s: float | None = None,
+        ahead: int = 0,
+    ) -> TargetAnswer:
+        """Return the answer to a request, whatever its status. Raise `DeliveryFailed` without one.
+
+        `path` is encoded, and includes the query. The client adds `Host` and `Content-Length`.
+        `length` is that of a body that comes in pieces. These are taken as fast as the target reads
+        them, and their errors are passed on. `answer_s` replaces the time for the whole answer.
+        `ahead` is described at `Patience`.
+        """
+        route = self._find_route()
+        fields = _make_headers(route, headers)
+        patience = Patience(self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead)
+        size = len(body) if isinstance(body, bytes) else length
+        began = route.clock.seconds()
+        while True:
+            exchange = TargetExchange(route.clock, patience)
+            producer = exchange.make_producer(body, size) if size else None
+            try:
+                answer = await self._send(route, exchange, method, path, fields, producer)
+                break
+            except ClosedEarly:
+                # The target may have closed its idle connections just when the request left.
+                if not (exchange.is_on_old_connection and isinstance(body, bytes)):
+                    raise
+                self._pool.closeCachedConnections()
+        for other in self._pool.running:
+            other.note_other_answer(route.clock.seconds() - began)
+        if route.forwarder is not None and answer.status == 407:
+            raise explain_refusal(route.forwarder, self.url, answer.status)
+        return answer
+
+    async def _send(
+        self,
+        route: Route,
+        exchange: TargetExchange,
+        method: bytes,
+        path: bytes,
+        headers: Headers,
+        producer: IBodyProducer | None,
+    ) -> TargetAnswer:
+        endpoint = _Endpoint(route, exchange)
+        if route.forwarder is None:
+            agent = Agent.usingEndpointFactory(route.clock, endpoint, self._pool)
+        else:
+            agent = ProxyAgent(endpoint, route.clock, self._pool)
+        responding = HTTPClient(_Verbatim(agent, self.url, exchange)).request(
+            method.decode(),
+            _ANY_ORIGIN + path,
+            headers=headers,
+            data=producer,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=self._outbound.reactor,
+        )
+        self._pool.running[exchange] = None
+        try:
+            return await exchange.follow(responding)
+        finally:
+            del self._pool.running[exchange]
+
+    def close_idle(self) -> None:
+        """Close the connections that no request uses."""
+        self._pool.closeCachedConnections()
+
+    def _find_route(self) -> Route:
+        if self._route is None:
+            outbound = self._outbound
+            try:
+                proxy = find_proxy(outbound.proxies, self.url)
+            except ValueError as error:
+                raise DeliveryFailed(str(error), is_down=True) from None
+            self._route = Route(outbound.dialer, outbound.reactor, self.url, self._trust, proxy)
+        return self._route
+
+
+def _make_headers(route: Route, given: Mapping[bytes, bytes]) -> Headers:
+    fields = {b"host": route.url.authority.encode(), b"accept-encoding": b"identity", **given}
+    fields[DELIVERY_HEADER] = b"1"
+    if route.forwarder is not None and route.forwarder.authorization:
+        fields[b"proxy-authorization"] = route.forwarder.authorization
+    if any(b"\r" in value or b"\n" in value for value in fields.values()):
+        raise DeliveryFailed("A header of the request has a line break.")
+    try:
+        return Headers({name: [value] for name, value in fields.items()})
+    except InvalidHeaderName as error:
+        name = error.args[0].decode(errors="replace")
+        raise DeliveryFailed(f"HTTP cannot carry a header with the name {name!r}.") from None
+
+
+@implementer(IAgent)
+@attrs.frozen
+class _Verbatim:
+    """The agent below treq. It keeps treq from asking for gzip, unpacking it and reading cookies,
+    for which treq has no options."""
+
+    agent: IAgent
+    url: TargetUrl
+    exchange: TargetExchange
+
+    def request(
+        self,
+        method: bytes,
+        uri: bytes,
+        headers: Headers | None = None,
+        bodyProducer: IBodyProducer | None = None,
+    ) -> Deferred[IResponse]:
+        assert headers is not None
+        accepted = headers.getRawHeaders(b"accept-encoding", [])
+        headers.setRawHeaders(b"accept-encoding", accepted[:1])  # treq has added the second.
+        uri = self.url.origin.encode() + uri.removeprefix(_ANY_ORIGIN)
+        return self.agent.request(method, uri, headers, bodyProducer).addCallback(self._hide)
+
+    def _hide(self, response: IResponse) -> IResponse:
+        self.exchange.note_head(response)
+        for name in (b"content-encoding", b"set-cookie", b"set-cookie2"):
+            response.headers.removeHeader(name)
+        return response
+
+
+@implementer(IAgentEndpointFactory, IStreamClientEndpoint)
+@attrs.frozen(repr=False)
+class _Endpoint:
+    """The endpoint of one request, and its factory."""
+
+    route: Route
+    exchange: TargetExchange
+
+    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
+        return self
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
+        return Deferred.fromCoroutine(self.route.connect(protocolFactory))
+
+
+class _Pool(HTTPConnectionPool):
+    """The connections to one target. It tells each exchange which of them it has got."""
+
+    maxPersistentPerHost = IDLE_MAX
+    cachedConnectionTimeout = IDLE_S
+    retryAutomatically = False
+
+    def __init__(self, reactor: Any) -> None:
+        super().__init__(reactor)
+        self.running: dict[TargetExchange, None] = {}
+
+    def getConnection(self, key: object, endpoint: Any) -> Deferred[Any]:
+        def assign(protocol: Any) -> Any:
+            guard = protocol.transport
+            if guard.is_closed and guard.uses:
+                return self.getConnection(key, endpoint)
+            endpoint.exchange.use(guard)
+            return protocol
+
+        return super().getConnection("the target", endpoint).addCallback(assign)

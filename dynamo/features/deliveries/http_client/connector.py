@@ -1,0 +1,140 @@
+"""The way to one target: directly or through a proxy, with or without TLS."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IProtocol, IProtocolFactory, IReactorTime
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.protocols.policies import WrappingFactory
+from twisted.protocols.tls import TLSMemoryBIOFactory
+from twisted.python.failure import Failure
+
+from dynamo.features.deliveries.http_client.limits import HEAD_BYTES_MAX, GuardedTransport
+from dynamo.features.deliveries.http_client.tcp import Dialer
+from dynamo.features.deliveries.http_client.tls import TargetTrust
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.rules.proxies import Proxy
+from dynamo.text.urls import TargetUrl
+
+TUNNEL_S = 15.0
+"""Seconds that a proxy has to connect to a target."""
+
+_Connect = Callable[[IProtocolFactory], Coroutine[Any, Any, Any]]
+"""Connects a protocol of a factory, and returns it."""
+
+
+@attrs.frozen
+class Route:
+    """Makes the connections to one target."""
+
+    dialer: Dialer
+    clock: IReactorTime
+    url: TargetUrl
+    trust: TargetTrust | None
+    """None unless the URL has https."""
+
+    proxy: Proxy | None
+
+    @property
+    def forwarder(self) -> Proxy | None:
+        """The proxy if it gets the requests themselves. For https it only passes bytes on."""
+        return self.proxy if self.trust is None else None
+
+    async def connect(self, factory: IProtocolFactory) -> Any:
+        """Return a protocol of the factory, on a `GuardedTransport`. Raise `DeliveryFailed`."""
+        connect: _Connect = partial(self.dialer.connect, self.url)
+        if self.proxy is not None:
+            await self.dialer.refuse_own_port(self.url)
+            connect = partial(self._reach if self.forwarder else self._tunnel, self.proxy)
+        guards: Any = WrappingFactory(factory)
+        guards.protocol = GuardedTransport
+        guards.noisy = guards.wrappedFactory.noisy = False
+        return (await self._secure(connect, self.trust, guards)).wrappedProtocol
+
+    async def _secure(
+        self, connect: _Connect, trust: TargetTrust | None, factory: IProtocolFactory
+    ) -> Any:
+        """Connect a protocol of the factory. With `trust`, put TLS below it."""
+        if trust is None:
+            return await connect(factory)
+        tls = await connect(TLSMemoryBIOFactory(trust, True, factory, self.clock))
+        return tls.wrappedProtocol
+
+    async def _reach(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
+        trust = TargetTrust(proxy.url.host, "") if proxy.url.scheme == "https" else None
+        try:
+            return await self._secure(partial(self.dialer.connect, proxy.url), trust, factory)
+        except DeliveryFailed as error:
+            why = f"The proxy in the node's variable {proxy.variable} cannot be used. {error}"
+            raise DeliveryFailed(why, is_down=True) from None
+
+    async def _tunnel(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
+        tunnels = Factory.forProtocol(_Tunnel)
+        tunnels.noisy = False
+        tunnel: _Tunnel = await self._reach(proxy, tunnels)
+        opened = tunnel.open(self.url, proxy.authorization)
+        status = await opened.addTimeout(TUNNEL_S, self.clock, lambda result, seconds: 0)
+        if not 200 <= status < 300:
+            tunnel.transport.abortConnection()
+            raise explain_refusal(proxy, self.url, status)
+        tunnel.inner = protocol = factory.buildProtocol(tunnel.transport.getPeer())
+        assert protocol is not None
+        protocol.makeConnection(tunnel.transport)
+        return protocol
+
+
+def explain_refusal(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFailed:
+    """Return the error for a proxy that has answered with a status, or with 0 not at all."""
+    why = f"The proxy {proxy.url.authority} "
+    if status == 407:
+        why += "refuses the user or the password" if proxy.authorization else "wants a password"
+        why += f". Set {proxy.variable} of the node to {proxy.url.scheme}://USER:PASSWORD@"
+        why += f"{proxy.url.authority}, and restart the node."
+    else:
+        why += f"has answered {status}" if status else "has not answered"
+        why += f" when asked for {target.authority}. If that host needs no proxy, put it into "
+        why += "no_proxy of the node."
+    return DeliveryFailed(why, is_down=True)
+
+
+class _Tunnel(Protocol):
+    """Asks a proxy for a tunnel (RFC 9110 §9.3.6). Twisted's agents cannot do that."""
+
+    transport: Any
+    inner: IProtocol | None = None
+    """The protocol that uses the tunnel, once it is open."""
+
+    _head = b""
+    _opened: Deferred[int] | None = None
+
+    def open(self, target: TargetUrl, authorization: bytes) -> Deferred[int]:
+        """Return the status of the proxy's answer, or 0 if there is none."""
+        place = target.host_and_port.encode()
+        login = b"Proxy-Authorization: %b\r\n" % authorization if authorization else b""
+        self.transport.write(b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (place, place, login))
+        self._opened = Deferred(lambda _: self.transport.abortConnection())
+        return self._opened
+
+    def dataReceived(self, data: bytes) -> None:
+        if self.inner is not None:
+            self.inner.dataReceived(data)
+            return
+        self._head += data
+        if re.search(rb"\n\r?\n", self._head) or len(self._head) > HEAD_BYTES_MAX:
+            status = re.match(rb"HTTP/1\.[01] (\d{3})\b", self._head)
+            self._answer(int(status[1]) if status else 0)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._answer(0)
+        if self.inner is not None:
+            self.inner.connectionLost(reason)
+
+    def _answer(self, status: int) -> None:
+        if self._opened is not None and not self._opened.called:
+            self._opened.callback(status)

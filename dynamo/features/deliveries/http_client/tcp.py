@@ -1,0 +1,139 @@
+"""Connects to targets and proxies, but never to a port of this cluster.
+
+A member could take the request for that of a trusted client. So a name is looked up here, and the
+connection goes to the very address that was checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
+from twisted.internet.error import ConnectError, ConnectionRefusedError
+from twisted.internet.interfaces import (
+    IHostResolution,
+    IProtocolFactory,
+    IReactorTime,
+    IResolutionReceiver,
+)
+from zope.interface import implementer
+
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, read_ip
+from dynamo.text.urls import TargetUrl
+
+CONNECT_S = 5.0
+"""Seconds to look up a name, and again to connect to each of its addresses."""
+
+NAME_S = 2.0
+"""Seconds for which the addresses of a name are used again."""
+
+ADDRESSES_MAX = 4
+"""Addresses of one name that are tried."""
+
+
+class Dialer:
+    """Makes the TCP connections of all targets of a node.
+
+    `own_ports()` returns the host and the port of everything on which a member listens.
+    """
+
+    def __init__(self, reactor: Any, own_ports: Callable[[], Iterable[tuple[str, int]]]) -> None:
+        self._reactor, self._own_ports = reactor, own_ports
+        self._look_ups: dict[str, _LookUp] = {}
+
+    async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:
+        """Return the protocol of a connection to the first address of a URL that takes one."""
+        listeners = await self._find_listeners(url.port)
+        why = f"The name {url.host} cannot be found."
+        for address in await self._resolve(url.host):
+            if address in listeners or address.is_unspecified:
+                raise _own_port(url)
+            kind: Any = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
+            endpoint = kind(self._reactor, str(address), url.port, CONNECT_S)
+            try:
+                protocol = await endpoint.connect(factory)
+            except ConnectionRefusedError:
+                why = f"Nothing listens at {url.authority}."
+                continue
+            except ConnectError:
+                why = f"{url.authority} cannot be reached."
+                continue
+            caller = read_ip(protocol.transport.getHost().host) or address
+            if any(can_reach(listener, address, caller) for listener in listeners):
+                protocol.transport.abortConnection()
+                raise _own_port(url)
+            return protocol
+        raise DeliveryFailed(why, is_down=True)
+
+    async def refuse_own_port(self, url: TargetUrl) -> None:
+        """Raise `DeliveryFailed` if this node can tell that a URL leads to a member.
+
+        This is for a URL that a proxy calls. Only the proxy may be able to find its name.
+        """
+        listeners = await self._find_listeners(url.port)
+        for address in await self._resolve(url.host) if listeners else ():
+            is_local = address.is_loopback and any(each.is_unspecified for each in listeners)
+            if address in listeners or address.is_unspecified or is_local:
+                raise _own_port(url)
+
+    async def _find_listeners(self, port: int) -> list[IpAddress]:
+        """Return the addresses at which members listen on a port."""
+        hosts = sorted({host for host, each in self._own_ports() if each == port})
+        return [address for host in hosts for address in await self._resolve(host)]
+
+    async def _resolve(self, host: str) -> list[IpAddress]:
+        """Return the addresses of a host, or none if the name is not found in time."""
+        if (address := read_ip(host)) is not None:
+            return [address]
+        look_up = self._look_ups.get(host)
+        if look_up is None or look_up.good_until < self._reactor.seconds():
+            look_up = self._look_ups[host] = _LookUp(self._reactor)
+            self._reactor.nameResolver.resolveHostName(look_up, host)
+        return await look_up.wait()
+
+
+@implementer(IResolutionReceiver)
+class _LookUp:
+    """The search for the addresses of a name, which all connections to that name share.
+
+    A search takes one of few threads, and cannot be stopped. So a name server that hangs must not
+    get a new one for each try.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._addresses: dict[IpAddress, None] = {}
+        self._waiting: dict[Deferred[None], None] = {}
+        self.good_until = inf
+
+    async def wait(self) -> list[IpAddress]:
+        """Return the addresses, or none if the name is not found in time."""
+        if self.good_until == inf:
+            done: Deferred[None] = Deferred(self._waiting.pop)
+            self._waiting[done] = None
+            await done.addTimeout(CONNECT_S, self._clock, lambda result, seconds: None)
+        return list(self._addresses)[:ADDRESSES_MAX]
+
+    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
+        """Do nothing, because a search cannot be stopped."""
+
+    def addressResolved(self, address: Any) -> None:
+        if (found := read_ip(address.host)) is not None:
+            self._addresses[found] = None
+
+    def resolutionComplete(self) -> None:
+        self.good_until = self._clock.seconds() + NAME_S
+        while self._waiting:
+            self._waiting.popitem()[0].callback(None)
+
+
+def _own_port(url: TargetUrl) -> DeliveryFailed:
+    return DeliveryFailed(
+        f"{url.authority} is a port of this cluster, and nodes never send changes there. Give the "
+        "target another URL.",
+        is_down=True,
+    )

@@ -1,0 +1,450 @@
+"""Reads the feed of a bucket, hands its changes to a target, and stores how far it has come."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from math import inf
+from typing import Any
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from dynamo.errors import DynamoError
+from dynamo.features.deliveries.coroutine_group import RunningWork
+from dynamo.features.deliveries.interfaces import (
+    AuditingSender,
+    ChangeSender,
+    DeliveryFailed,
+    FilesFailed,
+)
+from dynamo.features.deliveries.progress import DeliveryProgress, ProgressRecord
+from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
+from dynamo.features.deliveries.rules.deliveries import KEYS_SHOWN, Delivery, DeliveryStatus
+from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed, PositionExpired
+from dynamo.log import make_logger
+
+WAIT_S = 60.0
+"""Longest time for which one read of the feed waits."""
+
+GATHER_S = 0.1
+"""Seconds from a page to the next read. Under load, one read then serves many changes."""
+
+RETRY_S = 0.5
+"""Seconds until a follower asks the cluster again after a first failure. Further ones double it."""
+
+SAVE_S = 1.0
+"""Shortest time between two saves. Each hundred changes that are set aside add as much."""
+
+CHECK_S, CHECK_AGAIN_S = 60.0, 10.0
+"""Seconds between two checks of a target while nothing waits, and the same after a failure."""
+
+RECORDS_AT_ONCE, CHECKS_AT_ONCE = 16, 4
+"""Loads and saves of progress that a member runs at once, and its checks of one target."""
+
+LATE_MS = 600_000
+"""The time by which the clocks of two changes may disagree with their order in the feed."""
+
+REFUSED_SHARES = 50
+"""If its sender audits, a follower sets aside so many times its share. It forgets further files."""
+
+AUDIT_LOOK_S, AUDIT_DUE_LOOK_S = 1.0, 0.25
+"""Seconds between two looks whether a step of an audit is due, and whether a due one can begin."""
+
+log = make_logger()
+
+
+@attrs.frozen(kw_only=True)
+class FollowerTools:
+    """The things that all followers of a node share."""
+
+    feed: Feed
+    clock: IReactorTime
+    wall_ms: Callable[[], int]
+    keep_s: float
+    """The time for which a position is good."""
+
+    share: Callable[[], int]
+    """Return the number of changes that one follower may read at once, and may set aside."""
+
+    records: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(RECORDS_AT_ONCE))
+
+
+class TargetTurns:
+    """Lets the followers of one target send in turns, at most `at_once` at a time."""
+
+    def __init__(self, at_once: int) -> None:
+        self.at_once = at_once
+        self.sent = self.failed = 0
+        """Changes that the target has accepted from this process, and tries that have failed."""
+        self.checks = DeferredSemaphore(CHECKS_AT_ONCE)
+        self._ready: OrderedDict[Follower, None] = OrderedDict()
+        self._running = 0
+        self._is_starting = False
+
+    def wake(self, follower: Follower) -> None:
+        """Give turns to a follower until it has nothing to send."""
+        self._ready[follower] = None
+        if self._is_starting:
+            return
+        self._is_starting = True
+        try:
+            while self._running < self.at_once and self._ready:
+                first = next(iter(self._ready))
+                self._running += 1
+                if first.send_next():
+                    self._ready.move_to_end(first)
+                else:
+                    self._running -= 1
+                    del self._ready[first]
+        finally:
+            self._is_starting = False
+
+    def end_turn(self, follower: Follower) -> None:
+        """Note that a try has ended, and start the next one."""
+        self._running -= 1
+        self.wake(follower)
+
+
+class Follower:
+    """Runs one delivery on this member, from `start` until `stop`."""
+
+    def __init__(
+        self, tools: FollowerTools, record: ProgressRecord, sender: ChangeSender, turns: TargetTurns
+    ) -> None:
+        self.record, self.delivery = record, record.delivery
+        self._tools, self._sender, self._turns = tools, sender, turns
+        self._clock = tools.clock
+        self._progress = DeliveryProgress(position="", since_ms=self.delivery.created_ms)
+        self._backlog = Backlog("", self.delivery.created_ms)
+        self._unread_ms: int | None = None
+        """The time from which on the feed may have more changes, None if all are read."""
+        self._unreadable = (0, "")
+        """The time since which the cluster does not answer, and its last error."""
+        self._lost = (0, "")
+        """The same for the checks of the target."""
+        self._unaudited = (0, "")
+        """The same for the audit."""
+        self._auditor = sender if isinstance(sender, AuditingSender) else None
+        self._has_forgotten = False
+        """False if no refused file was forgotten since the last round of the audit."""
+        self._work = RunningWork()
+        self._room: Deferred[None] | None = None
+        """Fires when the backlog has room for the next page."""
+        self._pause: IDelayedCall | None = None
+        self._is_stopped = self._is_saving = self._is_changed = False
+
+    def start(self) -> None:
+        """Go on from the stored progress."""
+        self._work.begin(self._follow())
+        self._work.begin(self._check())
+        if self._auditor is not None:
+            self._work.begin(self._audit(self._auditor))
+
+    def stop(self) -> None:
+        """Cancel all that is under way. The next follower repeats it."""
+        self._is_stopped = True
+        if self._pause is not None and self._pause.active():
+            self._pause.cancel()
+        self._work.cancel()
+
+    async def save(self) -> None:
+        """Store the progress if it has changed. A failure only causes repeats."""
+        if not self._is_changed:
+            return
+        async with self._take_turn(self._tools.records):
+            self._is_changed, backlog, progress = False, self._backlog, self._progress
+            progress.position, progress.since_ms = backlog.position, backlog.since_ms
+            progress.refused = 0 if self._auditor is None else len(backlog) - backlog.unrefused
+            try:
+                await self.record.save(progress, backlog.set_aside)
+            except BaseException as error:
+                self._is_changed = True
+                if not isinstance(error, DynamoError):
+                    raise
+
+    def describe(self) -> DeliveryStatus:
+        """Return the state of the delivery."""
+        backlog, delivery, refused = self._backlog, self.delivery, self._backlog.refused
+        told = msgspec.structs.asdict(self._progress)
+        del told["position"], told["since_ms"], told["skips_before_ms"], told["refused"]
+        now_ms = self._tools.wall_ms()
+        is_unreadable = bool(self._unreadable[0])
+        if (blocker := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[0]:
+            told["failing_since_ms"], told["last_error"] = blocker
+            told["last_error_ms"] = now_ms
+        times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
+        oldest_ms = max(min(times, default=now_ms), delivery.created_ms)
+        is_busy = bool(times) or not backlog.position or self._progress.has_more_refused
+        status = DeliveryStatus(
+            **name_delivery(self.record.bucket, delivery),
+            state="failing" if told["failing_since_ms"] else "sending" if is_busy else "current",
+            address=self._sender.address,
+            member=self.record.coordinator.name,
+            waiting=len(backlog),
+            has_more=self._unread_ms is not None,
+            behind_s=max(0, now_ms - oldest_ms) / 1000 if times else 0.0,
+            is_unreadable=is_unreadable,
+            refused=len(refused),
+            refused_keys=tuple(refused[:KEYS_SHOWN]),
+            **told,
+        )
+        return status if self._auditor is None else self._auditor.amend(status)
+
+    # Reading.
+
+    async def _follow(self) -> None:
+        position, pause_s = "", RETRY_S
+        while not self._is_stopped:
+            try:
+                position = await (self._read(position) if position else self._load())
+                pause_s = RETRY_S
+            except PositionExpired:
+                position = self._begin_anew()
+            except Exception as error:
+                if self._is_stopped:
+                    return
+                why = f"The changes cannot be read. {self._explain(error)}"
+                self._unreadable = (self._unreadable[0] or self._tools.wall_ms(), why)
+                self._unread_ms = self._unread_ms or self._unreadable[0]
+                await deferLater(self._clock, pause_s)
+                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+
+    async def _load(self) -> str:
+        """Take up the stored progress, and return its position."""
+        async with self._take_turn(self._tools.records):
+            progress, set_aside = await self.record.load()
+        wanted = filter(self._sender.is_wanted, set_aside)
+        self._progress = progress
+        self._backlog = Backlog(progress.position, progress.since_ms, wanted, progress.refused)
+        self._unread_ms = self._tools.wall_ms()
+        self._turns.wake(self)
+        return progress.position
+
+    async def _read(self, position: str) -> str:
+        """Put the next page into the backlog, and return the position behind it."""
+        tools, delivery, backlog = self._tools, self.delivery, self._backlog
+        while backlog.keeping_back >= tools.share():
+            self._unread_ms = self._unread_ms or tools.wall_ms()
+            self._room = Deferred()
+            await self._room
+        page = await tools.feed.read(
+            self.record.bucket,
+            position,
+            wait_s=min(WAIT_S, tools.keep_s / 8) if self._unread_ms is None else 0.0,
+            limit=tools.share(),
+            prefix=delivery.prefix,
+            with_minor=delivery.with_minor,
+        )
+        self._unread_ms, self._unreadable = page.since_ms if page.has_more else None, (0, "")
+        is_wanted, oldest_ms = self._sender.is_wanted, self._progress.skips_before_ms
+        wanted = [each for each in page.changes if each.time_ms >= oldest_ms and is_wanted(each)]
+        backlog.add(wanted, page.next, page.since_ms)
+        if not page.has_more:
+            self._progress.skips_before_ms = 0
+        # A stored position must not expire, even if the bucket never changes.
+        if page.changes or backlog.since_ms - self._progress.since_ms > tools.keep_s * 1000 / 8:
+            self._note_change()
+        if not backlog:
+            self._progress.failing_since_ms = 0  # The rules may have dropped what has failed.
+        self._turns.wake(self)
+        await deferLater(self._clock, 0.0 if page.has_more else GATHER_S)
+        return page.next
+
+    def _begin_anew(self) -> str:
+        """Return the position from which to go on if the feed no longer has the present one."""
+        progress, since_ms = self._progress, self._backlog.since_ms
+        progress.gap_ms, self._unread_ms = self._tools.wall_ms(), since_ms
+        if self.delivery.start != EVERYTHING:
+            progress.skips_before_ms = max(self.delivery.created_ms, since_ms - LATE_MS)
+        log.warn(
+            "The {kind} {target} has been away from bucket {bucket!r} for longer than "
+            "events.keep_seconds. It gets the files that have changed, but may miss deletes.",
+            **name_delivery(self.record.bucket, self.delivery),
+        )
+        self._note_change()
+        return EVERYTHING
+
+    # Sending.
+
+    def send_next(self) -> bool:
+        """Begin a try, which ends with `TargetTurns.end_turn`. Return False if none is due."""
+        if self._is_stopped:
+            return False
+        now = self._clock.seconds()
+        changes = self._backlog.take(now, self._sender.batch_max, self._sender.alone_above)
+        if changes:
+            sending = Deferred.fromCoroutine(self._sender.send(changes))
+            self._work[sending] = None
+            sending.addBoth(self._sent, sending, changes)
+        elif (due := self._backlog.due) < inf:
+            if self._pause is not None and self._pause.active():
+                self._pause.cancel()
+            self._pause = self._clock.callLater(due - now, self._turns.wake, self)
+        return bool(changes)
+
+    def _sent(self, result: object, sending: Deferred[None], changes: list[Change]) -> None:
+        del self._work[sending]
+        if not isinstance(result, Failure):
+            self._succeed(changes)
+        elif isinstance(result.value, FilesFailed):
+            self._refuse(changes, result.value)
+        elif not self._is_stopped:
+            self._fail(changes, result.value)
+        self._turns.end_turn(self)
+        if self._room is not None and self._backlog.keeping_back < self._tools.share():
+            room, self._room = self._room, None
+            if not room.called:
+                room.callback(None)
+
+    def _succeed(self, changes: list[Change]) -> None:
+        self._backlog.succeed(changes)
+        self._count_sent(len(changes))
+
+    def _count_sent(self, count: int) -> None:
+        progress = self._progress
+        self._lost = (0, "")
+        self._turns.sent += count
+        progress.sent += count
+        progress.last_success_ms, progress.failing_since_ms = self._tools.wall_ms(), 0
+        self._note_change()
+
+    def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
+        progress, backlog, why = self._progress, self._backlog, self._explain(error)
+        sizes = {key: each.refused_bytes for key, each in error.files.items()}
+        before = (backlog.keeping_back, backlog.unrefused, progress.last_error)
+        if len(sizes) < len(changes):
+            self._count_sent(len(changes) - len(sizes))
+        if backlog.refuse(changes, sizes, self._clock.seconds(), self._room_aside()):
+            progress.has_more_refused = self._has_forgotten = True
+        self._turns.failed += 1
+        progress.failed += 1
+        progress.last_error, progress.last_error_ms = why, self._tools.wall_ms()
+        since_ms = progress.failing_since_ms or progress.last_error_ms
+        progress.failing_since_ms = since_ms if backlog.unrefused else 0
+        if before != (backlog.keeping_back, backlog.unrefused, why):
+            self._note_change()
+
+    def _room_aside(self) -> int:
+        """Return the number of changes that may be set aside."""
+        return self._tools.share() * (1 if self._auditor is None else REFUSED_SHARES)
+
+    def _fail(self, changes: list[Change], error: BaseException | None) -> None:
+        progress, backlog, why = self._progress, self._backlog, self._explain(error)
+        is_down = isinstance(error, DeliveryFailed) and error.is_down
+        before = (backlog.keeping_back, progress.failing_since_ms, progress.last_error)
+        now, room = self._clock.seconds(), self._room_aside()
+        self._turns.failed += 1
+        progress.failed += 1
+        progress.last_error, progress.last_error_ms = why, self._tools.wall_ms()
+        if backlog.fail(changes, now, is_down=is_down, room=room) or is_down:
+            progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
+        if before != (backlog.keeping_back, progress.failing_since_ms, why):
+            self._note_change()
+
+    async def _check(self) -> None:
+        """Notice a lost target although the bucket does not change."""
+        while not self._is_stopped:
+            try:
+                if not self._backlog:
+                    async with self._take_turn(self._turns.checks):
+                        await self._sender.check()
+                self._lost = (0, "")
+            except Exception as error:
+                if self._is_stopped:
+                    return
+                self._lost = (self._lost[0] or self._tools.wall_ms(), self._explain(error))
+            await deferLater(self._clock, CHECK_AGAIN_S if self._lost[0] else CHECK_S)
+
+    async def _audit(self, sender: AuditingSender) -> None:
+        """Let the sender look for what its target lacks, whenever the follower has caught up."""
+        while not self._is_stopped:
+            backlog = self._backlog
+            has_caught_up = bool(backlog.position) and self._unread_ms is None
+            if self._progress.has_more_refused and len(backlog) < self._room_aside() // 2:
+                sender.hurry()
+            is_due = self._clock.seconds() >= sender.audit_at
+            pause_s = AUDIT_DUE_LOOK_S if is_due else AUDIT_LOOK_S
+            if is_due and has_caught_up and backlog.unrefused < self._tools.share() // 2:
+                try:
+                    why, pause_s = await self._audit_step(sender), 0.0
+                except Exception as error:
+                    if self._is_stopped:
+                        return
+                    why, pause_s = self._explain(error), PAUSE_MAX_S
+                since_ms = self._unaudited[0] or self._tools.wall_ms()
+                self._unaudited = (since_ms if why else 0, why)
+            await deferLater(self._clock, pause_s)
+
+    async def _audit_step(self, sender: AuditingSender) -> str:
+        """Do one step, and return its trouble."""
+        backlog, progress = self._backlog, self._progress
+        is_full = len(backlog) >= self._room_aside()
+        async with self._take_turn(self._turns.checks):
+            audited = await sender.audit(lambda key: is_full or key in backlog)
+        backlog.add_missed(audited.missed)
+        self._has_forgotten |= is_full
+        if audited.ends_round:
+            if progress.has_more_refused and not self._has_forgotten:
+                progress.has_more_refused = False
+                self._note_change()
+            self._has_forgotten = False
+        self._turns.wake(self)
+        return audited.trouble
+
+    @asynccontextmanager
+    async def _take_turn(self, limit: DeferredSemaphore) -> AsyncIterator[None]:
+        await limit.acquire()
+        try:
+            # If a thousand waiting calls failed at once, each would start the next, ever deeper.
+            await deferLater(self._clock, 0.0)
+            yield
+        except BaseException as error:
+            # If the node is collected as garbage, those that wait for a turn are closed too.
+            if not isinstance(error, GeneratorExit):
+                limit.release()
+            raise
+        limit.release()
+
+    def _explain(self, error: BaseException | None) -> str:
+        """Return a sentence about an error. Log one that nobody has foreseen."""
+        if isinstance(error, DynamoError):
+            return str(error)[:500]
+        why = "This node had an unexpected error. Its log has the details."
+        if (
+            why
+            not in self._progress.last_error
+            + self._unreadable[1]
+            + self._lost[1]
+            + self._unaudited[1]
+        ):
+            log.failure("A delivery failed and is tried again", failure=Failure(error))
+        return why
+
+    # Saving.
+
+    def _note_change(self) -> None:
+        self._is_changed = True
+        if not self._is_saving and not self._is_stopped:
+            self._is_saving = True
+            self._work.begin(self._save_soon())
+
+    async def _save_soon(self) -> None:
+        try:
+            while self._is_changed and not self._is_stopped:
+                set_aside = len(self._backlog) - self._backlog.keeping_back
+                await deferLater(self._clock, SAVE_S * (1 + set_aside // 100))
+                await self.save()
+        finally:
+            self._is_saving = False
+
+
+def name_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
+    """Return the fields that name a delivery in its status."""
+    names = ("kind", "target", "title", "id")
+    return {"bucket": bucket, **{name: getattr(delivery, name) for name in names}}

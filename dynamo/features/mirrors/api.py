@@ -1,0 +1,364 @@
+"""The API for mirrors. `/v1/deliveries` tells how far behind a mirror is."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Literal
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from dynamo.errors import AccessDenied, Refused, SettingsFull
+from dynamo.features.access.rights import access_of
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors.remotes_api import BODY_BYTES_MAX, REMOTE_FAILED
+from dynamo.features.mirrors.rules.configuration import (
+    Decision,
+    MirrorRule,
+    bad_mirror,
+    check_bucket_there,
+    make_mirror_id,
+    mirrors_of,
+    replace_mirrors,
+)
+from dynamo.features.mirrors.rules.last_copies import Deletes
+from dynamo.features.mirrors.s3_client.bucket_setup import list_limits
+from dynamo.features.mirrors.service import Mirrors
+from dynamo.features.mirrors.source_bucket import Difference
+from dynamo.features.mirrors.verify import Depth, verify_page
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.http.errors import Answer, json_answer
+from dynamo.http.openapi.operation import Named, Returned, about, describe
+from dynamo.http.request import AuditNote, Request
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+
+_ID: Named = {"mirror_id": about(str, "The id of a mirror.")}
+_NO_MIRROR = Refused("no_such_mirror", "The bucket has no such mirror.")
+
+
+class _NewMirror(msgspec.Struct, forbid_unknown_fields=True):
+    """A mirror. If one has this remote, bucket and prefix, what is left out stays as it is."""
+
+    remote: str
+    bucket: str = ""
+    """The name of the bucket there, by default the same."""
+
+    prefix: str = ""
+    deletes: bool | Literal["markers"] | UnsetType = UNSET
+    """A new mirror copies all deletes. With "markers", deleted versions stay there."""
+
+
+class _Verification(msgspec.Struct, forbid_unknown_fields=True):
+    after: str = ""
+    """`next` of the page before."""
+
+    repair: bool = False
+    """True to make the copies like their originals. This overwrites and deletes without asking."""
+
+    depth: Depth = "headers"
+    """With "listing", only copies that look wrong there are compared. "content" reads all."""
+
+
+class _Resumption(msgspec.Struct, forbid_unknown_fields=True):
+    decision: Decision | None = None
+    """What becomes of the copies that may be the last ones, and are there now. "fetch" brings them
+    here, and "overwrite" gives them up. With null they stay."""
+
+    verified: bool = False
+    """True after a verification without differences. The mirror forgets what copies have lacked."""
+
+
+class _Mirror(msgspec.Struct):
+    """A mirror."""
+
+    bucket: str
+    id: str
+    remote: str
+    url: str | None
+    prefix: str
+
+    deletes: bool
+    """True if all deletes are copied."""
+
+    markers: bool
+    """True if delete markers are copied."""
+
+    enabled: bool
+    bytes_per_second: int | None
+
+    delivery: str
+    """The id of the delivery that tells its state."""
+
+
+class _AddedMirror(_Mirror):
+    """The mirror as it is now."""
+
+    loses_versions: bool
+    """True if only the bucket here keeps versions."""
+
+    limits: list[str]
+    """A sentence for each thing that the copies will lack."""
+
+
+class _Mirrors(msgspec.Struct):
+    """The mirrors of all buckets that the client owns."""
+
+    mirrors: list[_Mirror]
+
+
+class _Difference(msgspec.Struct):
+    key: str
+    difference: Difference
+    mended: bool
+    reason: str | None
+
+    risk: Literal["lost", "foreign"] | None
+    """Why the copy may be the last: this side has lost its original, or has never had it."""
+
+    held: bool
+    """True if the mirror leaves the file until somebody decides."""
+
+    due: bool
+    """True if the mirror would mend it by itself."""
+
+
+class _VerifiedPage(msgspec.Struct):
+    """The result for some files."""
+
+    files: int
+    differences: list[_Difference]
+
+    kept: int
+    """Files that are there although they are gone here, because such deletes are not copied."""
+
+    unread: int
+    """Versions whose contents cannot be compared, because they are under keys of clients."""
+
+    next: str | None
+    """`after` for the next page, null after the last."""
+
+
+@attrs.define(eq=False)
+class MirrorsApi:
+    """The routes for mirrors."""
+
+    mirrors: Mirrors
+
+    app = ApiRoutes()
+
+    @app.route("/v1/mirrors", methods=["GET"])
+    @describe("Mirrors", needs="any key", answers={200: _Mirrors})
+    async def list_mirrors(self, request: Request) -> Answer:
+        """List the mirrors."""
+        read_query(request, NO_PARAMETERS)
+        access = access_of(request)
+        found = [
+            _Mirror(**self._describe(bucket, mirror))
+            for bucket in await self.mirrors.coordinator.list_buckets()
+            for mirror in mirrors_of(bucket.properties)
+            if access.kind == "admin" or access.is_allowed("configure", bucket.name)
+        ]
+        return json_answer(_Mirrors(found))
+
+    @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        body=_NewMirror,
+        answers={200: _AddedMirror},
+        errors=(REMOTE_FAILED, SettingsFull),
+    )
+    async def add_mirror(self, request: Request, bucket: str) -> Answer:
+        """Add a mirror, or change one. It looks at all files again."""
+        wanted, mirrors = await read_json(request, _NewMirror, BODY_BYTES_MAX), self.mirrors
+        source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
+        there = check_bucket_there(wanted.bucket or source.name)
+        name, remote = wanted.remote, mirrors.remotes.all().get(wanted.remote)
+        if remote is None or not remote.is_for(source, there):
+            raise bad_mirror(
+                f"There is no remote {name!r} that this bucket may use. Give a URL with http:// or "
+                "https://, or ask an operator for `dynamo remote add`."
+            )
+        route = (name, there, check_prefix(wanted.prefix))
+        _require_right(request, "GetObject", source, wanted.prefix)
+        request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
+        abilities = await mirrors.try_route(source, route, remote)
+
+        def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
+            new = MirrorRule(
+                id=make_mirror_id(route),
+                remote=name,
+                bucket=there,
+                prefix=wanted.prefix,
+                site=abilities.site,
+            )
+            # The mirror may be there under another id, which a rule of S3 has given it.
+            new = new if known is None else replace(known.resumed(now_ms), is_enabled=True)
+            return new if wanted.deletes is UNSET else new.with_deletes(_DELETES[wanted.deletes])
+
+        told = await self._change(source, route, edit)
+        loses, limits = bool(versioning_of(source.properties)) and not abilities.has_versions, []
+        if abilities.greeting is None:
+            target = mirrors.open_bucket(remote, there, wanted.prefix)
+            limits = await list_limits(target, source, has_versions=abilities.has_versions)
+        return json_answer(_AddedMirror(**told, loses_versions=loses, limits=limits))
+
+    @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        path=_ID,
+        answers={204: Returned(text="It has ended.")},
+        errors=(_NO_MIRROR,),
+    )
+    async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
+        """End a mirror. The copies stay."""
+        read_query(request, NO_PARAMETERS)
+        source, ended = await self._find(bucket, mirror_id)
+        coordinator, remotes = self.mirrors.coordinator, self.mirrors.remotes
+
+        def edit(properties: BucketProperties) -> dict[str, str]:
+            others = [mirror for mirror in mirrors_of(properties) if mirror.id != ended.id]
+            return replace_mirrors(properties, others, coordinator.wall_ms())
+
+        left = mirrors_of((await coordinator.change_documents(source.name, edit)).properties)
+        remote = remotes.all().get(ended.remote)
+        is_own = remote is not None and remote.bucket_id == source.bucket_id
+        if is_own and all(mirror.remote != ended.remote for mirror in left):
+            await remotes.remove(ended.remote)
+        return Answer(204, [])
+
+    @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        path=_ID,
+        body=_Resumption,
+        answers={200: _Mirror},
+        errors=(_NO_MIRROR,),
+    )
+    async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
+        """Let a mirror look at all files now, and decide on the copies that it holds."""
+        wanted = await read_json(request, _Resumption)
+        decision = wanted.decision
+        source, mirror = await self._find(bucket, mirror_id)
+        _require_right(request, "GetObject", source, mirror.prefix)
+        if decision == "fetch":
+            _require_right(request, "PutObject", source, mirror.prefix)
+            remote = self.mirrors.remotes.all().get(mirror.remote)
+            if request.access.kind not in ("admin", "everybody") and not (
+                remote and remote.only_for
+            ):
+                raise AccessDenied(
+                    "access_denied",
+                    "Only the admin may fetch from a remote that all buckets share, because it may "
+                    "have the files of others.",
+                )
+        what = f"{source.name} to {mirror.remote}, {decision or 'no decision'}"
+        request.audit_note = AuditNote(target=what, is_change=True)
+
+        def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
+            if known is None:
+                raise Refused("no_such_mirror", "Somebody has ended the mirror just now.")
+            new = known.resumed(now_ms, decision)
+            return replace(new, verified_ms=new.resumed_ms) if wanted.verified else new
+
+        return json_answer(_Mirror(**await self._change(source, mirror.route, edit)))
+
+    @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        path=_ID,
+        body=_Verification,
+        answers={200: _VerifiedPage},
+        errors=(_NO_MIRROR, REMOTE_FAILED),
+    )
+    async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
+        """Compare a page of files with their copies, and mend these if asked."""
+        wanted = await read_json(request, _Verification, BODY_BYTES_MAX)
+        source, mirror = await self._find(bucket, mirror_id)
+        _require_right(request, "GetObject", source, mirror.prefix)
+        try:
+            copier, after = self.mirrors.find_copier(source, mirror), check_prefix(wanted.after)
+            page = await verify_page(copier, after, wanted.depth, repairs=wanted.repair)
+        except DeliveryFailed as error:
+            raise Refused("remote_failed", str(error)) from None
+        differences = [
+            _Difference(
+                key=key,
+                difference=each.difference,
+                mended=each.is_mended,
+                reason=each.reason or None,
+                risk=each.risk or None,
+                held=each.is_held,
+                due=each.is_due,
+            )
+            for key, each in sorted(page.mismatches.items())
+            if each.difference != "kept" or (each.risk and wanted.depth == "listing")
+        ]
+        kept = sum(each.difference == "kept" for each in page.mismatches.values())
+        return json_answer(_VerifiedPage(page.files, differences, kept, page.unread, page.next))
+
+    async def _find(self, bucket: str, mirror_id: str) -> tuple[Bucket, MirrorRule]:
+        """Return the bucket and the mirror that a path names."""
+        source = await self.mirrors.coordinator.find_bucket(decode_bucket(bucket))
+        wanted = decode_path(mirror_id.encode())
+        for mirror in mirrors_of(source.properties):
+            if mirror.id == wanted:
+                return source, mirror
+        raise Refused("no_such_mirror", f"The bucket {source.name!r} has no mirror {wanted!r}.")
+
+    async def _change(
+        self,
+        source: Bucket,
+        route: tuple[str, str, str],
+        edit: Callable[[MirrorRule | None, int], MirrorRule],
+    ) -> dict[str, Any]:
+        """Store what `edit` makes of the mirror with a route, at the present time. Describe it."""
+        coordinator = self.mirrors.coordinator
+
+        def edit_all(properties: BucketProperties) -> dict[str, str]:
+            known, now_ms = (
+                {m.route: m for m in mirrors_of(properties)},
+                coordinator.wall_ms(),
+            )
+            known[route] = edit(known.get(route), now_ms)
+            return replace_mirrors(properties, list(known.values()), now_ms)
+
+        changed = await coordinator.change_documents(source.name, edit_all)
+        for mirror in mirrors_of(changed.properties):
+            if mirror.route == route:
+                return self._describe(changed, mirror)
+        raise Refused("no_such_mirror", "Somebody has ended the mirror just now.")
+
+    def _describe(self, bucket: Bucket, mirror: MirrorRule) -> dict[str, Any]:
+        """Return the fields of `_Mirror`."""
+        remote = self.mirrors.remotes.all().get(mirror.remote)
+        return {
+            "bucket": bucket.name,
+            "id": mirror.id,
+            "remote": mirror.remote,
+            "url": remote and f"{remote.url}/{mirror.bucket}",
+            "prefix": mirror.prefix,
+            "deletes": mirror.deletes == "all",
+            "markers": mirror.deletes != "none",
+            "enabled": mirror.is_enabled,
+            "bytes_per_second": (remote and remote.bytes_per_s) or None,
+            "delivery": self.mirrors.delivery_of(bucket, mirror).id,
+        }
+
+
+_DELETES: dict[bool | str, Deletes] = {True: "all", "markers": "markers", False: "none"}
+
+
+def _require_right(request: Request, action: str, bucket: Bucket, prefix: str) -> None:
+    """Raise `AccessDenied` unless the client may do itself what a mirror does for it."""
+    if request.access.kind != "admin":
+        access_of(request).require(action, bucket.name, prefix)

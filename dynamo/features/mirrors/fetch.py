@@ -1,0 +1,126 @@
+"""Brings copies back from the other bucket, if this side lacks their originals."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from contextlib import aclosing
+from datetime import UTC, datetime
+from hashlib import blake2b
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors.read_copies import read_copy, size_in
+from dynamo.features.mirrors.receive_from_cluster import body_of, write_record
+from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Caution, Copy
+from dynamo.features.mirrors.s3_client.header_encoding import META
+from dynamo.features.mirrors.s3_client.labels import decoded_headers
+from dynamo.features.mirrors.s3_client.remote_bucket import etag_in
+from dynamo.features.mirrors.s3_client.uploader import Uploader
+from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
+from dynamo.features.mirrors.source_bucket import Original, Originals, Wanted
+from dynamo.features.tags.rules import TAGS, encode_tags
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
+from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.model.formats.metadata import HTTP_MARK
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
+from dynamo.kernel.model.names import check_key
+from dynamo.kernel.model.record import Version
+
+_HTTP = re.compile(r"cache-control|expires|content-(disposition|encoding|language)")
+_ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
+
+
+@attrs.frozen
+class Fetcher:
+    """Stores copies here with the time and the id that their originals had."""
+
+    originals: Originals
+    uploader: Uploader
+    caution: Caution
+
+    async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
+        """Bring these copies of a file here. Raise `DynamoError` unless all have arrived."""
+        has_versions = bool(versioning_of(self.originals.bucket.properties))
+        placed, stamp = [], 0
+        for copy in copies:
+            # Each try must choose the same place, so the offset of the clocks is left out.
+            stamp = copy.stamp or max(stamp + 1, copy.arrived_ms << LOGICAL_BITS)
+            version_id = copy.id if has_versions else NULL
+            if has_versions and copy.id == NULL and not copy.is_ours:
+                salt = blake2b(copy.id_there.encode(), digest_size=4).digest()
+                version_id = make_id(stamp, int.from_bytes(salt))
+            placed.append((stamp, version_id, copy))
+        # The newest comes first, so that no older version is ever the current one here.
+        for stamp, version_id, copy in sorted(placed, reverse=True):
+            await self._fetch_one(key, copy, version_id, stamp)
+
+    async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
+        place = await self.originals.read_one(Wanted(key), version_id)
+        # The clocks of two sites cannot tell which of two writes at about one time is the later.
+        doubt = 0 if copy.is_ours else (ROUGH_MS + abs(self.caution.offset_ms)) << LOGICAL_BITS
+        is_same = not place.version.deleted and place.version.etag == copy.etag
+        if version_id == NULL and _is_taken(place, stamp - doubt) and not is_same:
+            # Both sides have changed the file, so both contents are kept.
+            written = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
+            name = check_key(
+                f"{key}.from-mirror-{written:%Y%m%dT%H%M%S}.{written.microsecond // 1000:03}Z"
+            )
+            place = await self.originals.read_one(Wanted(name), NULL)
+        if _is_taken(place, stamp):
+            return
+        if copy.is_marker:
+            marker = Upload(body=body_of(b""), meta={DELETE_MARKER: ""}, is_plain=True)
+            await self._store(place, marker, stamp, "")
+            return
+        target = self.uploader.target
+        head = await target.head(key, copy.id_there)
+        if copy.etag and etag_in(head) != copy.etag:
+            raise DeliveryFailed("The copy has changed while it was read.")
+        query = {"versionId": copy.id_there} if copy.id_there else {}
+        tags = await self.uploader.read_tags(key, query)
+        async with aclosing(read_copy(target, key, copy.id_there, head)) as pieces:
+            upload = Upload(
+                body=StreamedBody(pieces, size_in(head)),
+                content_type=decoded_headers(head).get("content-type", ""),
+                meta=_meta_in(head),
+                notes={TAGS: encode_tags(tags.items())} if tags else {},
+                key=b"" if ENCRYPTION in head.headers else None,
+            )
+            etag = etag_in(head)
+            await self._store(place, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
+
+    async def _store(self, place: Original, upload: Upload, stamp: int, etag: str | None) -> None:
+        def finish(draft: Version) -> Version:
+            return replace(draft, stamp=stamp, etag=draft.etag if etag is None else etag)
+
+        assert place.found is not None
+        coordinator, bucket = self.originals.coordinator, self.originals.bucket
+        # What a client has written since the read stays.
+        context = None if bucket.properties.conflicts == "latest" else place.found.record.context
+        key = record_key(place.key, place.id)
+        await write_record(coordinator, bucket, key, upload, finish, context)
+        if self.originals.announce is not None:
+            await self.originals.announce(stamp)
+        if (await self.originals.read_one(Wanted(place.key), place.id)).version.stamp != stamp:
+            raise DeliveryFailed("The file has changed here while its copy was fetched.")
+
+
+def _is_taken(place: Original, stamp: int) -> bool:
+    return place.known.stamp is not None and place.known.stamp >= stamp
+
+
+def _meta_in(head: TargetAnswer) -> dict[str, str]:
+    """Return the headers of a copy in the form of `Version.meta`."""
+    meta, start = {}, META.decode()
+    for name, text in decoded_headers(head).items():
+        if name.startswith(start):
+            meta[name.removeprefix(start)] = text
+        elif _HTTP.fullmatch(name):
+            meta[HTTP_MARK + name] = text
+    return meta

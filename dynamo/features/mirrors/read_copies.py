@@ -1,0 +1,117 @@
+"""Reads the copies in the other bucket: what they are copies of, and their contents."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from datetime import datetime
+from email.utils import parsedate_to_datetime
+
+import attrs
+
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.encryption.service import key_kind
+from dynamo.features.mirrors.rules.last_copies import Copy
+from dynamo.features.mirrors.s3_client.labels import label_in, sender_in
+from dynamo.features.mirrors.s3_client.listing import Listed
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, etag_in
+from dynamo.features.mirrors.source_bucket import Original, Originals
+from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
+from dynamo.kernel.model.formats.versions import NULL, is_id, stamp_of
+
+PIECE_BYTES = 4 * 1024 * 1024
+"""Bytes of a copy that are read in one request."""
+
+_NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
+
+
+def describe_head(head: TargetAnswer, sender: str) -> Copy:
+    """Return what the answer to a HEAD says of a copy. `sender` names this bucket in labels."""
+    copy = Copy(etag_in(head), 0, time_in(head, b"last-modified"), is_ours=False)
+    return _with_label(copy, (label_in(head), sender_in(head)), sender)
+
+
+def describe_listed(listed: Listed, label: tuple[str, str], sender: str) -> Copy:
+    """Return what is known of a version there, which has this label and sender."""
+    copy = Copy(listed.etag, 0, modified_ms(listed), False, NULL, listed.id, listed.is_marker)
+    return _with_label(copy, label, sender)
+
+
+def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
+    text, is_ours = label[0], not sender or label[1] in ("", sender)
+    if found := _NULL_LABEL.fullmatch(text):
+        return copy._replace(stamp=int(found[1], 16), is_ours=is_ours)
+    if is_id(text) and text != NULL:
+        return copy._replace(stamp=stamp_of(text), is_ours=is_ours, id=text)
+    return copy
+
+
+def time_in(answer: TargetAnswer, header: bytes) -> int:
+    """Return the time in a header in milliseconds since the epoch, or 0."""
+    with suppress(ValueError, OverflowError):
+        text = answer.headers.get(header, b"").decode("latin-1")
+        return int(parsedate_to_datetime(text).timestamp() * 1000)
+    return 0
+
+
+def modified_ms(listed: Listed) -> int:
+    """Return the time of an entry of a listing in milliseconds since the epoch, or 0."""
+    with suppress(ValueError, OverflowError):
+        return round(datetime.fromisoformat(listed.modified).timestamp() * 1000)
+    return 0
+
+
+def size_in(head: TargetAnswer) -> int:
+    """Return the size in the answer to a HEAD. Raise `DeliveryFailed` if the copy is gone."""
+    text = head.headers.get(b"content-length", b"")
+    if head.status != 200 or not text.isdigit():
+        raise DeliveryFailed("The copy is gone, or the other store does not tell its size.")
+    return int(text)
+
+
+async def read_copy(
+    target: RemoteBucket, key: str, id_there: str, head: TargetAnswer
+) -> AsyncGenerator[bytes, None]:
+    """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
+    query, size = {"versionId": id_there} if id_there else {}, size_in(head)
+    for start in range(0, size, PIECE_BYTES):
+        stop = min(start + PIECE_BYTES, size)
+        headers = {b"range": b"bytes=%d-%d" % (start, stop - 1)} if size > PIECE_BYTES else {}
+        answer = await target.ask("GET", key, query, headers=headers)
+        if len(answer.body) != stop - start or etag_in(answer) not in ("", etag_in(head)):
+            raise DeliveryFailed("The copy has changed while it was read, or is cut short.")
+        yield answer.body
+
+
+@attrs.define(eq=False)
+class ContentCheck:
+    """Compares the contents of copies with those of their originals."""
+
+    originals: Originals
+    target: RemoteBucket
+
+    unread: int = 0
+    """Versions that were left out, because only their owners have their keys."""
+
+    async def explain(self, original: Original, id_there: str) -> str:
+        """Return a sentence if the copy of a version has another content, else ""."""
+        if key_kind(original.version) == "customer":
+            self.unread += 1
+            return ""
+        loaded = await self.originals.load(original)
+        if loaded.version.deleted or loaded.version.place != original.version.place:
+            raise DeliveryFailed("The file has changed while it was compared.")
+        head, size = await self.target.head(original.key, id_there), loaded.version.size
+        if size_in(head) != size:
+            return "It has another size."
+        async with (
+            aclosing(self.originals.stream(loaded, 0, size)) as own,
+            aclosing(read_copy(self.target, original.key, id_there, head)) as pieces,
+        ):
+            here = StreamedBody(own, size)
+            async for piece in pieces:
+                if piece != await here.read(len(piece)):
+                    return "It has another content."
+        return ""

@@ -1,0 +1,309 @@
+"""Takes the offers of a mirror in another cluster (`dynamo.features.mirrors.rules.offers`).
+
+A large content arrives as the parts of an ordinary upload. The id of that upload ends in the name
+of the content, so a sender that was interrupted finds it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from hashlib import blake2b
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import BucketFull, DynamoError, NotReady
+from dynamo.features.encryption.service import CLUSTER_KEY, default_key, require_allowed
+from dynamo.features.mirrors.rules.configuration import mirrors_of
+from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
+from dynamo.features.mirrors.rules.offers import (
+    Greeting,
+    Offer,
+    Offers,
+    Reply,
+    describe_held,
+    judge,
+    needs_asking,
+    notes_for,
+    stamp_for,
+)
+from dynamo.features.object_lock.rules import (
+    can_change,
+    default_retention,
+    retention_of,
+    why_locked,
+)
+from dynamo.features.quotas.service import excess
+from dynamo.features.s3.multipart.stored_parts import find_parts, gather, join_chunks, remove_upload
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.features.versioning.rules.history import RESTORED
+from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.write_order import WriteOrder
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.documents import Document, Documents, join_documents
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
+from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker, split_marker
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
+from dynamo.kernel.model.record import Context, Version
+from dynamo.runtime.byte_source import ByteSource
+
+UPLOADS_MAX = 1000
+"""Uploads of one file among which that of a content is looked for."""
+
+
+def site_of(coordinator: Coordinator, bucket: Bucket) -> str:
+    """Return a name for this life of a bucket, which no bucket of any other cluster has."""
+    return _digest(f"{coordinator.view.layout.birth} {bucket.created_ms}", bucket.bucket_id.hex())
+
+
+def greet(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeting:
+    """Return what a bucket tells a mirror."""
+    properties = bucket.properties
+    return Greeting(
+        site=site_of(coordinator, bucket),
+        keeps_latest=properties.conflicts == "latest",
+        is_owner=is_owner,
+        has_versions=bool(versioning_of(properties)),
+        encrypts=default_key(bucket) is not None,
+        has_mirrors=_has_mirrors(bucket),
+        now_ms=coordinator.wall_ms(),
+    )
+
+
+def _has_mirrors(bucket: Bucket) -> bool:
+    return any(mirror.is_enabled for mirror in mirrors_of(bucket.properties))
+
+
+@attrs.frozen
+class Receiver:
+    """Carries out one request with offers."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+    request: Offers
+    require: Callable[[str, str], None]
+    """Raises `AccessDenied` unless the sender may do an action of S3 with a file."""
+
+    async def take_all(self) -> list[Reply]:
+        """Return the reply to each offer."""
+        if self.bucket.properties.conflicts != "latest":
+            raise bad_offer("The bucket keeps siblings, so it takes no offers.")
+        replies = await gather(self._reply(offer) for offer in self.request.offers)
+        await self.coordinator.closing.require_open(self.bucket)
+        return replies
+
+    async def _reply(self, offer: Offer) -> Reply:
+        # No tombstone is purged between the read and the write.
+        in_flight = self.coordinator.replicas.in_flight
+        since = in_flight.enter()
+        try:
+            check_offer(offer, self.coordinator.wall_ms())
+            for action in list_actions(offer):
+                self.require(action, offer.key)
+            is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
+            if is_version and not versioning_of(self.bucket.properties):
+                raise bad_offer("The other bucket keeps no versions.")
+            if not can_lock(self.bucket.properties):
+                offer = replace(offer, notes=tuple(n for n in offer.notes if n.name not in LOCKS))
+            reply = await self._take(offer)
+            if offer.content_id and reply.verdict != "wants" and not self.request.is_trial:
+                await self._end_uploads(offer)
+            return reply
+        except DynamoError as error:
+            return Reply("refused", reason=str(error))
+        finally:
+            in_flight.leave(since)
+
+    async def _take(self, offer: Offer) -> Reply:
+        found = await self.coordinator.get(
+            self.bucket.name, offer.key, options=STRICT, version_id=offer.version_id
+        )
+        held, site = next(iter(found.record.newest().versions), None), self.request.site
+        step = judge(held, offer, site)
+        state = Reply("has") if held is None else describe_held(held, offer, site)
+        state = replace(state, has_mirrors=_has_mirrors(self.bucket))
+        if step == "nothing" or (offer.is_deleted and held is None and not offer.stamp):
+            return state
+        if step == "keep newer":
+            return replace(state, verdict="newer")
+        if self.request.is_trial:
+            return replace(state, verdict="wants")
+        if held is not None and not held.deleted:
+            has_mirrors = bool(state.has_mirrors)
+            if step == "replace" and needs_asking(held, offer, site, has_mirrors=has_mirrors):
+                return replace(state, verdict="asks")
+            self._require_unlocked(held, offer, is_kept=step == "join notes")
+            is_kept_by_put = versioning_of(self.bucket.properties) == "Enabled"
+            if step == "replace" and (is_kept_by_put or offer.version_id != NULL):
+                self.require("DeleteObjectVersion", offer.key)
+        if step == "join notes":
+            assert held is not None
+            await self._join_notes(held, offer, found.replicas)
+        elif offer.content_id:
+            upload_id, lacking = await self._find_upload(offer)
+            if lacking:
+                return replace(state, verdict="wants", upload_id=upload_id, lacking=lacking)
+            await self._replace(held, offer, await self._join_pieces(offer, upload_id))
+        elif offer.is_deleted or offer.body is not None:
+            await self._replace(held, offer, body_of(offer.body or b""))
+        else:
+            return replace(state, verdict="wants")
+        return replace(state, verdict="stored")
+
+    def _require_unlocked(self, held: Version, offer: Offer, *, is_kept: bool) -> None:
+        """Refuse an offer that would end a version, or its retention, while that protects it."""
+        now_ms = self.coordinator.wall_ms()
+        if is_kept:
+            old, new = retention_of(held), retention_of(held.change(b"", offer.notes))
+            if not can_change(old, new, now_ms, bypass=False):
+                raise bad_offer("The retention of the copy cannot be shortened.")
+        elif why := why_locked(held, now_ms, bypass=False):
+            raise bad_offer(f"The copy stays as it is. {why}")
+
+    async def _join_notes(self, held: Version, offer: Offer, holders: tuple[str, ...]) -> None:
+        notes = notes_for(offer, self.request.site, held.stamp, self._now())
+        body = StoredBody.of(held, holders) if held.chunks else body_of(b"")
+        await self._write(offer, body, lambda draft: held.change(draft.write, notes))
+
+    async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:
+        stamp, meta = stamp_for(held, offer), dict(offer.meta)
+        meta.pop(RESTORED, None)  # These bytes have come anew, so they count for the size limit.
+        notes = notes_for(offer, self.request.site, stamp, self._now())
+        if not offer.is_deleted:
+            await self._require_room(offer)
+            notes = join_documents(self._default_lock(offer), notes)
+        if offer.content_key:
+            meta[KEY_META] = await self.coordinator.encryption.wrap(offer.content_key, CLUSTER_KEY)
+        elif KEY_META in meta:
+            require_allowed(self.bucket, meta[KEY_META].encode())
+
+        def finish(draft: Version) -> Version:
+            if offer.is_deleted and held is not None and stamp == held.stamp:
+                # Only a removal that names the locks of a version ends it.
+                draft = held.removal(draft.write, self._now())
+            return replace(
+                draft,
+                stamp=stamp,
+                etag=offer.etag,
+                deleted=offer.is_deleted,
+                content_type=offer.content_type,
+                meta=meta,
+                notes=join_documents(draft.notes, notes),
+            )
+
+        await self._write(offer, body, finish)
+
+    async def _write(
+        self, offer: Offer, body: ByteSource, finish: Callable[[Version], Version]
+    ) -> None:
+        key, upload = record_key(offer.key, offer.version_id), Upload(body=body, is_plain=True)
+        await write_record(self.coordinator, self.bucket, key, upload, finish)
+
+    async def _require_room(self, offer: Offer) -> None:
+        limit, more = self.bucket.properties.max_bytes, len(offer.body or b"")
+        if (
+            limit is not None
+            and more
+            and await excess(self.coordinator.totals, self.bucket, more) > 0
+        ):
+            raise BucketFull(self.bucket.name, limit)
+
+    def _default_lock(self, offer: Offer) -> Documents:
+        """Return the retention that the bucket gives a copy whose original has none."""
+        default = default_retention(self.bucket.properties)
+        has_own = any(note.name == RETENTION for note in offer.notes)
+        if default is None or has_own or DELETE_MARKER in offer.meta:
+            return ()
+        return (Document(RETENTION, 0, default.begin(self.coordinator.wall_ms()).encode()),)
+
+    async def _end_uploads(self, offer: Offer, sparing: str = "") -> str:
+        """Remove the sender's uploads for a record. Return the id of one that ends in `sparing`."""
+        coordinator, name = self.coordinator, self.bucket.name
+        page = await coordinator.list(
+            name,
+            prefix=marker(offer.key, ""),
+            delimiter="",
+            start_after="",
+            limit=UPLOADS_MAX,
+            options=STRICT,
+        )
+        spared, own = "", _digest(self.request.site, offer.version_id)
+        for upload_id in (split_marker(entry.key)[1] for entry in page.objects):
+            if sparing and not spared and upload_id.endswith(sparing):
+                spared = upload_id
+            elif own in upload_id:
+                await remove_upload(coordinator, name, offer.key, upload_id)
+        return spared
+
+    async def _find_upload(self, offer: Offer) -> tuple[str, tuple[int, ...]]:
+        """Return the id of the upload for a content, and the numbers of the missing pieces."""
+        coordinator, name = self.coordinator, self.bucket.name
+        unique = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
+        upload_id = await self._end_uploads(offer, sparing=unique)
+        if not upload_id:
+            upload_id = make_upload_id(coordinator.wall_ms(), unique)
+            begun = Upload(body=body_of(b""), is_plain=True)
+            await coordinator.put(name, marker(offer.key, upload_id), begun, options=STRICT)
+        parts = await find_parts(coordinator, name, offer.key, upload_id)
+        there = {int(part.key.rpartition("/")[2]) for part in parts}
+        return upload_id, tuple(n for n in range(1, offer.pieces + 1) if n not in there)
+
+    async def _join_pieces(self, offer: Offer, upload_id: str) -> StoredBody:
+        """Return the content that consists of the pieces of an upload."""
+        coordinator, name = self.coordinator, self.bucket.name
+        listed = await find_parts(coordinator, name, offer.key, upload_id)
+        found = await gather(coordinator.get(name, each.key, options=STRICT) for each in listed)
+        pieces = [version for each in found for version in each.record.siblings()]
+        if sum(piece.size for piece in pieces) != offer.size:
+            await remove_upload(coordinator, name, offer.key, upload_id)
+            raise NotReady("The pieces of the file do not add up to its size. They are sent again.")
+        if offer.part_list:
+            body = body_of(offer.part_list)
+            upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
+            await coordinator.put(name, list_key(offer.key, upload_id), upload, options=STRICT)
+        members = tuple(member.name for member in coordinator.view.ring.members)
+        return join_chunks(pieces, offer.part_list, members)
+
+    def _now(self) -> int:
+        return self.coordinator.replicas.stamp()
+
+
+async def write_record(
+    coordinator: Coordinator,
+    bucket: Bucket,
+    record: str,
+    upload: Upload,
+    finish: Callable[[Version], Version],
+    context: Context | None = None,
+) -> None:
+    """Store a content in a record, as the version that `finish` makes of its draft."""
+    key = record.encode()
+    quorum, write = (
+        coordinator.quorum_for(bucket, STRICT, "write"),
+        coordinator.replicas.write_id(None),
+    )
+    received = await coordinator.contents.receive(upload, bucket, key, quorum, write)
+    try:
+        quorum = coordinator.quorum_for(bucket, STRICT, "write")
+        order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, quorum)
+        await coordinator.replicas.write(order)
+    except BaseException:
+        coordinator.bodies.discard(received)
+        raise
+    coordinator.contents.release_fallbacks(received, bucket, key, quorum)
+
+
+def _digest(*texts: str) -> str:
+    return blake2b(" ".join(texts).encode(), digest_size=8).hexdigest()
+
+
+def body_of(data: bytes) -> ByteSource:
+    """Return some bytes as the body of an upload."""
+
+    async def pieces() -> AsyncIterator[bytes]:
+        yield data
+
+    return StreamedBody(pieces(), len(data))

@@ -1,0 +1,287 @@
+"""One mirror at work: it finds out what the other bucket can do, and copies files accordingly."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+import attrs
+import msgspec
+from twisted.internet.defer import DeferredLock
+
+from dynamo.errors import NotReady
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.encryption.service import default_key
+from dynamo.features.mirrors.fetch import Fetcher
+from dynamo.features.mirrors.read_copies import ContentCheck, time_in
+from dynamo.features.mirrors.receive_from_cluster import site_of
+from dynamo.features.mirrors.rules.audit_findings import Findings
+from dynamo.features.mirrors.rules.configuration import (
+    MirrorRule,
+    choose_rule,
+    mirrors_of,
+    note_site,
+)
+from dynamo.features.mirrors.rules.last_copies import Caution, Copy
+from dynamo.features.mirrors.rules.offers import RESOURCE, Greeting
+from dynamo.features.mirrors.s3_client.bucket_setup import greet, make_bucket, offers_versions
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, StoreRefused, xml_in
+from dynamo.features.mirrors.s3_client.uploader import Uploader
+from dynamo.features.mirrors.source_bucket import Mismatch, Originals, Task, Wanted
+from dynamo.features.mirrors.stored_state import MirrorMemory
+from dynamo.features.mirrors.sync_to_cluster import GreetingOutdated, Offering
+from dynamo.features.mirrors.sync_to_s3 import Labels, Matching
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.bucket import Bucket
+
+BATCH_MAX = 50
+"""Files that are offered together."""
+
+RECHECK_S = 30.0
+"""Seconds for which a mirror relies on what it has learned about the other bucket."""
+
+SENDER_CHARS = 6
+"""Characters of a bucket's site by which labels name it."""
+
+OTHER_STORE = "s3"
+"""Stands for the site of a bucket in a store of another kind, which tells none."""
+
+_greeting = msgspec.json.Decoder(Greeting)
+
+
+@attrs.frozen(kw_only=True)
+class Abilities:
+    """The things that the bucket at a remote can do for a mirror."""
+
+    site: str
+    has_versions: bool
+
+    now_ms: int
+    offset_ms: int
+    """The time there at the moment of the look, and by how much that clock is ahead."""
+
+    greeting: Greeting | None = None
+    """None unless the bucket takes the offers of this mirror."""
+
+
+async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
+    """Return what a bucket can do, or None if it is missing. If need be, enable its versioning.
+
+    Raise `DeliveryFailed` if it cannot be used.
+    """
+    answer = await greet(target, RESOURCE)
+    if answer is None:
+        return None
+    here_ms = target.wall_ms()
+    now_ms = time_in(answer, b"date") or here_ms
+    try:
+        greeting = _greeting.decode(answer.body)
+    except (msgspec.MsgspecError, ValueError):
+        xml_in(answer)
+        has_versions = await offers_versions(target, source)
+        return Abilities(
+            site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - here_ms
+        )
+    wants_versions = bool(versioning_of(source.properties))
+    can_merge = greeting.keeps_latest and greeting.is_owner
+    if greeting.has_mirrors and not can_merge:
+        raise DeliveryFailed(_explain_refusal(greeting, target.name), is_down=True)
+    has_versions = greeting.has_versions
+    if wants_versions and not has_versions and can_merge:
+        has_versions = await offers_versions(target, source)
+    # An offer would pass by what only that bucket does: keeping versions, or encrypting.
+    does_more = has_versions > wants_versions or greeting.encrypts > (
+        default_key(source) is not None
+    )
+    takes_offers = can_merge and (greeting.has_mirrors or not does_more)
+    now_ms = greeting.now_ms if takes_offers and greeting.now_ms else now_ms
+    return Abilities(
+        site=greeting.site[:32],
+        now_ms=now_ms,
+        offset_ms=now_ms - here_ms,
+        has_versions=has_versions,
+        greeting=greeting if takes_offers else None,
+    )
+
+
+def _explain_refusal(greeting: Greeting, name: str) -> str:
+    start = "The other bucket has mirrors itself, so changes could go round for ever unless"
+    if not greeting.keeps_latest:
+        command = f"dynamo bucket set {name} --conflicts latest"
+        return f"{start} it keeps only the latest of concurrent versions. Run there: {command}"
+    return f"{start} the key owns it. Run there: dynamo key allow KEY --owner {name}"
+
+
+async def prepare(
+    coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucket
+) -> Abilities:
+    """Return what a bucket at the remote with this name can do. If it is missing, make it.
+
+    If it is not the one that the mirrors of `source` have filled, they begin again with all files.
+    """
+
+    async def note(site: str) -> None:
+        now_ms = coordinator.wall_ms()
+        edit = partial(note_site, place=(remote, target.name), site=site, now_ms=now_ms)
+        if edit((await coordinator.find_bucket(source.name)).properties):
+            await coordinator.change_documents(source.name, edit)
+
+    found = await _look_at(target, source)
+    if found is None:
+        # The loss is noted first, because a bucket that was made again may look like the old one.
+        await note("")
+        await make_bucket(target, source)
+        found = await _look_at(target, source)
+    if found is None:
+        raise DeliveryFailed(
+            f"The other store has not made the bucket {target.name}.", is_down=True
+        )
+    await note(found.site)
+    return found
+
+
+@attrs.define(eq=False)
+class Copier:
+    """Copies and compares the files of a bucket for one of its mirrors."""
+
+    coordinator: Coordinator
+    bucket: Bucket
+    mirror: MirrorRule
+    target: RemoteBucket
+    memory: MirrorMemory
+
+    keep_s: float
+    """The time for which the bucket keeps its tombstones."""
+
+    _uploader: Uploader = attrs.field(
+        default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
+    )
+    _labels: Labels = attrs.field(factory=dict)
+    _abilities: Abilities | None = None
+    _recheck_at: float = 0.0
+    _looking: DeferredLock = attrs.field(factory=DeferredLock)
+
+    @property
+    def batch_max(self) -> int:
+        """Return the most files that are best copied together."""
+        return BATCH_MAX if self._abilities and self._abilities.greeting else 1
+
+    @property
+    def omissions(self) -> set[str]:
+        """Return the things that this copier had to leave out of some copies."""
+        return self._uploader.habits.omissions
+
+    def copies_versions(self, abilities: Abilities) -> bool:
+        """Return True if both buckets keep versions."""
+        return abilities.has_versions and bool(versioning_of(self.bucket.properties))
+
+    async def make_caution(self, findings: Findings) -> Caution:
+        """Return what decides whether a copy is replaced, apart from what `copy` adds."""
+        abilities, now_ms = await self.find_abilities(), self.coordinator.wall_ms()
+        has_tombstones = self.bucket.properties.conflicts == "latest"
+        # In a mixed cluster, labels do not name their senders.
+        is_sure = has_tombstones and findings.foreign_after_ms is not None
+        return Caution(
+            spots=findings.spots,
+            foreign_after_ms=findings.foreign_after_ms,
+            drops_labels=abilities.greeting is None and findings.keeps_labels is False,
+            offset_ms=abilities.offset_ms,
+            remembered_after_ms=now_ms - int(self.keep_s * 900) if is_sure else None,
+            caught_up_ms=findings.caught_up_ms,
+            is_stopped=findings.is_stopped,
+        )
+
+    async def copy(
+        self,
+        files: Sequence[Wanted],
+        task: Task,
+        caution: Caution,
+        contents: ContentCheck | None = None,
+        note_sent: Callable[[str], Awaitable[None]] | None = None,
+    ) -> dict[str, Mismatch]:
+        """Do a task for some files, and return those whose copies differed."""
+        try:
+            return await self._copy(files, task, caution, contents, note_sent)
+        except GreetingOutdated:
+            return await self._copy(files, task, caution, contents, note_sent)
+
+    async def _copy(
+        self,
+        files: Sequence[Wanted],
+        task: Task,
+        caution: Caution,
+        contents: ContentCheck | None,
+        note_sent: Callable[[str], Awaitable[None]] | None,
+    ) -> dict[str, Mismatch]:
+        abilities, rules = await self.find_abilities(), mirrors_of(self.bucket.properties)
+        by_rule: dict[MirrorRule, list[Wanted]] = {}
+        for wanted in files:
+            by_rule.setdefault(choose_rule(self.mirror, rules, wanted.key), []).append(wanted)
+        found: dict[str, Mismatch] = {}
+        for rule, some in by_rule.items():
+            # Without versioning, a delete is all that a marker would be.
+            is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
+            since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
+            own = attrs.evolve(
+                caution,
+                deletes="all" if is_plain else rule.deletes,
+                deletes_since_ms=since_ms,
+                is_two_way=abilities.greeting is not None and abilities.greeting.has_mirrors,
+            )
+            originals = self._originals(own, sends=task in ("follow", "repair"))
+            way: Offering | Matching
+            if abilities.greeting is None:
+                tools = originals, self._uploader, self._labels, self.copies_versions(abilities)
+                way = Matching(*tools, own, task, contents, note_sent)
+            else:
+                site = site_of(self.coordinator, self.bucket)
+                way = Offering(
+                    originals, self.target, site, abilities.greeting, own, task, contents
+                )
+            try:
+                found |= await way.copy(some)
+            except DeliveryFailed:
+                self._recheck_at = 0.0
+                raise
+        return found
+
+    async def fetch(self, key: str, copies: Sequence[Copy], caution: Caution) -> None:
+        """Bring copies of a file here. Raise `DynamoError` unless all have arrived."""
+        fetcher = Fetcher(self._originals(caution, sends=True), self._uploader, caution)
+        await fetcher.fetch(key, copies)
+
+    def _originals(self, caution: Caution, *, sends: bool) -> Originals:
+        site = site_of(self.coordinator, self.bucket)
+        has_caught_up = caution.caught_up_ms >= caution.deletes_since_ms
+        return Originals(
+            self.coordinator,
+            self.bucket,
+            announce=self.memory.announce if sends else None,
+            # Release 0.3 would not recognize such labels.
+            sender=site[:SENDER_CHARS] if caution.foreign_after_ms is not None else "",
+            reported_after_ms=caution.caught_up_ms if has_caught_up else None,
+        )
+
+    async def find_abilities(self, *, is_fresh: bool = False) -> Abilities:
+        """Return what the other bucket can do. Raise `DeliveryFailed` if it cannot be used."""
+        return await self._looking.run(self._look, is_fresh)
+
+    async def _look(self, is_fresh: bool) -> Abilities:
+        bucket = await self.coordinator.find_bucket(self.bucket.name)
+        if bucket.bucket_id != self.bucket.bucket_id:
+            raise NotReady("The bucket was deleted and made again.")
+        now = self.target.clock.seconds()
+        is_old = is_fresh or now >= self._recheck_at
+        if self._abilities is None or is_old or bucket != self.bucket:
+            self._recheck_at, self.bucket = 0.0, bucket
+            same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
+            self.mirror = next(same, self.mirror)
+            try:
+                self._abilities = await prepare(
+                    self.coordinator, bucket, self.mirror.remote, self.target
+                )
+            except StoreRefused as error:
+                raise DeliveryFailed(str(error), is_down=True) from None
+            self._recheck_at = now + RECHECK_S
+        return self._abilities

@@ -1,0 +1,98 @@
+"""The requests by which a mirror finds, makes and sets up its bucket in another store."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.encryption.service import default_key
+from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
+from dynamo.features.mirrors.s3_client.probes import StoreProber
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, make_payload, xml_in
+from dynamo.features.mirrors.s3_client.signing import USUAL_REGION
+from dynamo.features.mirrors.s3_client.workarounds import LOCKS, Habits
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.versions import can_lock
+
+_PROBE_NAME = "dynamo-probe"
+"""The name of the uploads that a new mirror begins and aborts."""
+
+_ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+
+
+async def greet(target: RemoteBucket, resource: str) -> TargetAnswer | None:
+    """Return the greeting of a cluster or the listing of another store. None means no bucket."""
+    listing = {"list-type": "2", "max-keys": "1"} | (
+        {"prefix": target.prefix} if target.prefix else {}
+    )
+    answer = await target.ask("GET", query={resource: "", **listing}, accept=(400, 404, 501))
+    if answer.status in (400, 501):
+        answer = await target.ask("GET", query=listing, accept=(404,))
+    if answer.status != 404:
+        return answer
+    error = StoreRefused(answer, StoreRequest("GET"))
+    if error.store_code != "NoSuchBucket":
+        raise error
+    return None
+
+
+async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
+    """Return True if a bucket keeps versions. If `source` does, ask it to."""
+    lacking = (400, 403, 405, 409, 501)
+    answer = await target.ask("GET", query={"versioning": ""}, accept=lacking)
+    status = xml_in(answer).findtext("Status") if answer.status == 200 else "unknown"
+    if status or not versioning_of(source.properties):
+        return status == "Enabled"
+    body = make_payload(_ENABLE)
+    answer = await target.ask("PUT", query={"versioning": ""}, body=body, accept=lacking)
+    return answer.status < 300
+
+
+async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
+    """Return a sentence for each thing that copies in a store of another kind will lack."""
+    limits, prober, key = [], StoreProber(target), f"{target.prefix}{_PROBE_NAME}"
+    if versioning_of(source.properties) and not has_versions:
+        limits.append(f"It gets only the current versions. {await _explain_versioning(target)}")
+    if can_lock(source.properties):
+        limits.append("The copies get no locks, except for a default retention of that bucket.")
+    try:
+        if not await prober.can_tag(key, {"a": "b"}):
+            limits.append(
+                "The copies get no tags: the store has none, or the key may not set them."
+            )
+        if default_key(source) is not None:
+            await prober.find_encryption(key)
+    except DeliveryFailed as error:
+        limits.append(f"Files may be refused. {error}")
+    if not prober.can_abort:
+        limits.append("Unfinished uploads stay there, unless the key gets s3:AbortMultipartUpload.")
+    return limits
+
+
+async def _explain_versioning(target: RemoteBucket) -> str:
+    try:
+        told = xml_in(await target.ask("GET", query={"versioning": ""}))
+    except DeliveryFailed as error:
+        return str(error)
+    if told.findtext("Status") == "Suspended":
+        return "Versioning is suspended there."
+    return "The store keeps no versions, or the key may not switch them on."
+
+
+async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
+    """Make the bucket, with object lock if `source` has it and the store can."""
+    region = target.signer.region
+    where = f"<LocationConstraint>{region}</LocationConstraint>"
+    text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
+    locks = {LOCKS: b"true"} if can_lock(source.properties) else {}
+    ask, send = partial(target.ask, "PUT", accept=(409,)), Habits(target).send
+    try:
+        body = make_payload(b"" if region == USUAL_REGION else text.encode())
+        await send("make", partial(ask, body=body), locks)
+    except StoreRefused as error:
+        # Ceph takes any region in a signature, but here only the name of a zone group.
+        if error.store_code != "InvalidLocationConstraint":
+            raise
+        await send("make", ask, locks)

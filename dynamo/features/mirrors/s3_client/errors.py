@@ -1,0 +1,147 @@
+"""Explains the errors of other stores, and what an operator can do about them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from html import unescape
+from typing import NamedTuple
+
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+
+_SHOWN_CHARS_MAX = 300
+
+_STATUS_OF_CODE = {
+    "InternalError": 500,
+    "ServiceUnavailable": 503,
+    "SlowDown": 503,
+    "NotImplemented": 501,
+    "PreconditionFailed": 412,
+    "ConditionalRequestConflict": 409,
+    "NoSuchKey": 404,
+    "NoSuchUpload": 404,
+    "AccessDenied": 403,
+}
+"""The status of an error that comes after a status of 200 was sent. Others count as 400."""
+
+_OF_TOKEN = ("ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired")
+_OF_ALL_FILES = frozenset(
+    (
+        *_OF_TOKEN,
+        *("NoSuchBucket", "InvalidAccessKeyId", "RequestTimeTooSkewed"),
+        *("AuthorizationHeaderMalformed", "QuotaExceeded", "XMinioAdminBucketQuotaExceeded"),
+        *("AllAccessDisabled", "AccountProblem", "UserSuspended", "NotEntitled"),
+    )
+)
+"""The codes of errors that any other file would get too."""
+
+_ONLY_DENIED = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
+_NEW_KEY = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
+
+
+class StoreRequest(NamedTuple):
+    """A request, as far as it explains a refusal."""
+
+    method: str = ""
+    key: str = ""
+    query: Mapping[str, str] = {}
+    key_id: str = ""
+    is_temporary: bool = False
+    """True if the access key has a session token."""
+
+
+_UNKNOWN = StoreRequest()
+
+
+class StoreRefused(DeliveryFailed):
+    """An answer with an error."""
+
+    def __init__(self, answer: TargetAnswer, asked: StoreRequest = _UNKNOWN) -> None:
+        self.asked = asked
+        self.store_code, self.said = (_find(answer.body, name) for name in (b"Code", b"Message"))
+        self.status = status = (
+            answer.status if answer.status >= 300 else _STATUS_OF_CODE.get(self.store_code, 400)
+        )
+        self.date = answer.headers.get(b"date", b"").decode("latin-1")
+        self.region = _find_region(answer, self.said)
+        text = f"The other store has answered {answer.status} {self.store_code}".strip()
+        text += f": {self.said.rstrip('.')}." if self.said else "."
+        is_busy = "cap exceeded" in self.said  # B2 says so when an account is at its limit.
+        is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
+        # Garage tells it only in words.
+        self.is_about_signature = (
+            status == 403 and "signature" in f"{self.store_code} {self.said}".lower()
+        )
+        # The signature of one file may fail because of its name or its headers.
+        is_of_all = self.store_code in _OF_ALL_FILES or (self.is_about_signature and not asked.key)
+        super().__init__(f"{text} {self._advise()}".strip(), is_down=is_busy or is_of_all)
+
+    def _advise(self) -> str:
+        code, asked = self.store_code, self.asked
+        if code in _OF_TOKEN or (code == "InvalidAccessKeyId" and asked.is_temporary):
+            if not asked.is_temporary:
+                return "The key is a temporary one, so give its session token too."
+            return f"The temporary key has expired, or its session token is wrong. {_NEW_KEY}"
+        if code == "InvalidAccessKeyId" or "No such key" in self.said:
+            return (
+                f"The id that it got is {asked.key_id!r}. Write a dot in an id as %2E, and give a "
+                "temporary key with its session token."
+            )
+        if self.is_about_signature:
+            return "A proxy may have changed the request." if asked.key else "Check the secret."
+        if 300 <= self.status < 400:
+            where = f"The region of its bucket is {self.region!r}. " if self.region else ""
+            return f"{where}Nodes follow no redirect, so give the URL at which the bucket is."
+        if code == "NoSuchKey" and asked.method and not asked.key:
+            return "If the host's name begins with that of the bucket, move it to the URL's end."
+        if not code and asked.method not in ("", "HEAD"):
+            return (
+                "That is no error of S3. It may come from a proxy on the way, from another kind of "
+                "server, or from a port that wants https."
+            )
+        if code == "MetadataTooLarge":
+            return "Store the file here with less metadata."
+        # Other words name another cause, such as a lock, a KMS key or a full account.
+        if self.status == 403 and asked.key_id and _ONLY_DENIED.fullmatch(self.said):
+            return _name_right(asked) if code in ("AccessDenied", "") else ""
+        return ""
+
+
+def is_error(body: bytes) -> bool:
+    """Return True if a document is an error. A store that has sent status 200 may end so."""
+    return bool(re.match(rb"\s*(<\?xml[^>]*>\s*)?<Error[\s>]", body))
+
+
+def _name_right(asked: StoreRequest) -> str:
+    method, query = asked.method, asked.query
+    verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
+    if asked.key:
+        action = verb + "Object" + "Version" * ("versionId" in query)
+        return f"The key needs the right s3:{action}{'Tagging' * ('tagging' in query)} there."
+    if "versioning" in query:
+        return f"The key needs the right s3:{verb}BucketVersioning there."
+    if method == "PUT":
+        return "The bucket is missing there. Make it, or give the key the right s3:CreateBucket."
+    prefix = query.get("prefix", "")
+    text = f"The key needs the right s3:ListBucket{'Versions' * ('versions' in query)} for "
+    if prefix:
+        return f"{text}all names that begin with {prefix!r}."
+    return f"{text}the whole bucket. If it has rights for one prefix, mirror BUCKET/PREFIX."
+
+
+def _find_region(answer: TargetAnswer, said: str) -> str:
+    expected = re.search("expecting '([^']*)'", said)
+    places = (
+        answer.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),
+        _find(answer.body, b"Region"),
+        expected[1] if expected else "",
+    )
+    return next((text for text in places if re.fullmatch(r"[\w-]{1,64}", text, re.ASCII)), "")
+
+
+def _find(body: bytes, name: bytes) -> str:
+    """Return the text of an element in an error, as far as people can read it."""
+    found = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
+    text = unescape(found[1].decode("utf-8", "replace")) if found else ""
+    return "".join(sign if sign.isprintable() else " " for sign in text)

@@ -1,0 +1,295 @@
+"""A bucket in another S3 store: signed requests at a limited pace, and what their answers mean."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import AsyncGenerator, Callable, Container, Mapping
+from contextlib import aclosing, suppress
+from typing import NamedTuple
+from urllib.parse import quote, urlencode
+from xml.etree.ElementTree import Element
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from dynamo.features.access.rules.signature_v4 import RequestLine
+from dynamo.features.deliveries.http_client.client import TargetClient
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors.rules.configuration import Remote
+from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest, is_error
+from dynamo.features.mirrors.s3_client.listing import (
+    PAGE,
+    Listed,
+    make_query,
+    mark_start,
+    read_page,
+)
+from dynamo.features.mirrors.s3_client.signing import StoreSigner, guess_region
+from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.text.keys import StoreKey
+from dynamo.text.xml_tree import read_tree
+
+__all__ = ["PAGE", "Listed", "StoreRefused"]
+
+HELD_BYTES_MAX = 8 * 1024 * 1024
+"""Size of the largest body that waits in memory. A larger one is read twice."""
+
+ANSWER_BYTES_MAX = 4 * 1024 * 1024
+
+EMPTY_PAGES_MAX = 10_000
+"""Pages without a file that a listing may have in a row, as behind many delete markers."""
+
+COMPLETION_S = 1200.0
+"""Seconds that a store may take to join the parts of an upload."""
+
+PAUSES_S = (0.2, 1.0, 5.0)
+"""The pauses before a request that is safe to repeat is sent again after an internal error."""
+
+_SLICES_PER_S = 10
+
+Headers = Mapping[bytes, bytes]
+Pieces = Callable[[], AsyncGenerator[bytes, None]]
+
+
+class Payload(NamedTuple):
+    """The body of a request, with the digests by which the other store checks it."""
+
+    size: int
+    md5: bytes
+    sha256: bytes
+    data: bytes | Pieces
+
+
+def make_payload(data: bytes) -> Payload:
+    """Return the payload of some bytes."""
+    md5 = hashlib.md5(data, usedforsecurity=False).digest()
+    return Payload(len(data), md5, hashlib.sha256(data).digest(), data)
+
+
+async def read_payload(pieces: Pieces, size: int) -> Payload:
+    """Return the payload of the `size` bytes that `pieces()` yields."""
+    md5, sha256, held = hashlib.md5(usedforsecurity=False), hashlib.sha256(), []
+    async with aclosing(pieces()) as stream:
+        async for piece in stream:
+            md5.update(piece)
+            sha256.update(piece)
+            if size <= HELD_BYTES_MAX:
+                held.append(piece)
+    data = b"".join(held) if size <= HELD_BYTES_MAX else pieces
+    return Payload(size, md5.digest(), sha256.digest(), data)
+
+
+def piece_bytes(size: int) -> int:
+    """Return the size of the pieces in which a content is uploaded. They are whole chunks."""
+    return max(HELD_BYTES_MAX, -(-size // (PARTS_MAX * CHUNK_BYTES)) * CHUNK_BYTES)
+
+
+NOTHING = make_payload(b"")
+
+
+@attrs.define(eq=False)
+class RemoteBucket:
+    """The bucket `name` at a remote."""
+
+    client: TargetClient
+    remote: Remote
+    find_secret: Callable[[Remote], StoreKey]
+    name: str
+    clock: IReactorTime
+    wall_ms: Callable[[], int]
+    prefix: str = ""
+    """Begins the names of all copies. The key may have no rights outside of it."""
+
+    signer: StoreSigner = attrs.field(init=False)
+    _free_at: float = 0.0
+    """The time from which on the limit of the bandwidth allows more bytes."""
+
+    def __attrs_post_init__(self) -> None:
+        url = self.client.url
+        self.signer = StoreSigner(url, guess_region(url, self.remote.region), self.wall_ms)
+
+    async def ask(
+        self,
+        method: str,
+        key: str = "",
+        query: Mapping[str, str] = {},
+        *,
+        headers: Mapping[bytes, bytes] = {},
+        body: Payload = NOTHING,
+        accept: Container[int] = (),
+    ) -> TargetAnswer:
+        """Return the answer to a request about the file `key`, or about the bucket.
+
+        Raise `StoreRefused` for an error whose status is not in `accept`, else `DeliveryFailed`.
+        """
+        store_key = self.find_secret(self.remote)
+        asked = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
+        # A second PUT or DELETE of a file could add a second version.
+        pauses = [*PAUSES_S] if method in ("GET", "HEAD") or "uploadId" in query else []
+        is_corrected = False
+        while True:
+            answer = await self._exchange(asked, headers, body, store_key)
+            if answer.status < 300 and not (method != "GET" and is_error(answer.body)):
+                break
+            error = StoreRefused(answer, asked)
+            if not is_corrected and self.signer.learn_from(error):
+                is_corrected = True
+            elif error.status == 500 and pauses:
+                await deferLater(self.clock, pauses.pop(0))  # type: ignore[arg-type]
+            elif answer.status in accept and not (error.is_down and answer.status in (400, 403)):
+                break
+            else:
+                raise error
+        if (
+            key
+            and method in ("GET", "HEAD")
+            and query.keys() <= {"versionId"}
+            and _is_unpacked(answer)
+        ):
+            packed = await self._exchange(asked, headers, body, store_key, takes_packed=True)
+            answer = answer if packed.status >= 300 or _is_unpacked(packed) else packed
+        if answer.is_cut:
+            raise DeliveryFailed("The answer of the other store is too long, or has broken off.")
+        return answer
+
+    async def _exchange(
+        self,
+        asked: StoreRequest,
+        headers: Headers,
+        body: Payload,
+        store_key: StoreKey,
+        *,
+        takes_packed: bool = False,
+    ) -> TargetAnswer:
+        method = asked.method.encode()
+        path = quote(f"/{self.name}/{asked.key}" if asked.key else f"/{self.name}").encode()
+        query = urlencode(asked.query, quote_via=quote).encode()
+        fields = {**headers, b"x-amz-content-sha256": body.sha256.hex().encode()}
+        # A bucket with a default retention wants the digest even of an empty file.
+        if body.size or (method == b"PUT" and asked.key):
+            fields[b"content-md5"] = base64.b64encode(body.md5)
+        if store_key.id:
+            fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
+        if takes_packed:  # It is not signed, because Cloudflare changes it on the way.
+            fields[b"accept-encoding"] = b"gzip, br, zstd"
+        pieces, is_quick = self._paced(body), not (self.remote.bytes_per_s and body.size)
+        is_completion = method == b"POST" and "uploadId" in asked.query
+        try:
+            return await self.client.request(
+                method,
+                path + b"?" + query if query else path,
+                fields,
+                body.data if is_quick and isinstance(body.data, bytes) else pieces,
+                length=body.size,
+                answer_bytes_max=ANSWER_BYTES_MAX,
+                answer_s=COMPLETION_S if is_completion else None,
+            )
+        finally:
+            with suppress(RuntimeError):  # The connection still reads it, and will end it.
+                await pieces.aclose()
+
+    async def _paced(self, body: Payload) -> AsyncGenerator[bytes, None]:
+        """Yield a body no faster than all requests together may send."""
+        rate = self.remote.bytes_per_s
+        pieces = _once(body.data) if isinstance(body.data, bytes) else body.data()
+        async with aclosing(pieces):
+            async for piece in pieces:
+                step = rate // _SLICES_PER_S or body.size or 1
+                for at in range(0, len(piece), step):
+                    some, now = piece[at : at + step], self.clock.seconds()
+                    if rate:
+                        # The time that was just spent on reading the file counts.
+                        earliest = max(self._free_at, now - 1 / _SLICES_PER_S)
+                        self._free_at = earliest + len(some) / rate
+                    if self._free_at > now:
+                        await deferLater(self.clock, self._free_at - now)  # type: ignore[arg-type]
+                    yield some
+
+    async def head(self, key: str, version_id: str = "") -> TargetAnswer:
+        """Return the headers of a file or of a version. The status is 404 if it is missing."""
+        query = {"versionId": version_id} if version_id else {}
+        answer = await self.ask("HEAD", key, query, accept=(400, 403, 404))
+        if answer.status not in (400, 403):
+            return answer
+        # Such an answer has no body. That of a listing says if the access key is the cause.
+        is_listed = await self.is_listed(key)
+        # To a key with rights for one prefix, some stores deny that a file is missing.
+        if answer.status == 403 and not (is_listed or version_id):
+            return answer._replace(status=404)
+        raise StoreRefused(answer, StoreRequest("HEAD", key, query, self.remote.key_id))
+
+    async def is_listed(self, key: str) -> bool:
+        """Return True if the listing of current files has just this name."""
+        listed, _ = await self.list_page(key, ("", ""), with_versions=False)
+        return any(each.key == key for each in listed)
+
+    async def put_part(self, key: str, upload_id: str, number: int, body: Payload) -> TargetAnswer:
+        """Store a part of an upload."""
+        query = {"partNumber": str(number), "uploadId": upload_id}
+        return await self.ask("PUT", key, query, body=body)
+
+    async def abort_upload(self, key: str, upload_id: str) -> None:
+        """Abort an upload in parts."""
+        if upload_id:  # Without one, the request could delete the file.
+            await self.ask("DELETE", key, {"uploadId": upload_id})
+
+    async def list_page(
+        self, prefix: str, after: tuple[str, str], *, with_versions: bool
+    ) -> tuple[list[Listed], bool]:
+        """Return the entries behind a key and the id of a version, and True if more follow.
+
+        The list is empty only at the end.
+        """
+        query = make_query(prefix, with_versions=with_versions)
+        start = mark_start(*after, with_versions=with_versions)
+        for _ in range(EMPTY_PAGES_MAX):
+            root = xml_in(await self.ask("GET", query=query | start))
+            if not root.tag.startswith("List"):
+                raise _not_a_store()
+            entries, following = read_page(root, with_versions=with_versions)
+            # Some stores begin with the file that they should have passed.
+            found = [each for each in entries if after[1] or each.key > after[0]]
+            if found or following is None:
+                return found, following is not None
+            if following == start:
+                break
+            start = following
+        raise DeliveryFailed("The listing of the other store does not end, so it cannot be read.")
+
+
+def etag_in(answer: TargetAnswer) -> str:
+    """Return the ETag in the headers of an answer, without quotes."""
+    return answer.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
+
+
+def xml_in(answer: TargetAnswer) -> Element:
+    """Return the root element of an answer. S3 may report an error so even with status 200."""
+    try:
+        root = read_tree(answer.body.lstrip())
+    except ValueError:
+        raise _not_a_store() from None
+    if root.tag == "Error":
+        raise StoreRefused(answer)
+    return root
+
+
+def _is_unpacked(answer: TargetAnswer) -> bool:
+    """Return True if a store may have decompressed a file that has a Content-Encoding, as R2 does.
+
+    Asking for compression from the start would let it compress the other files.
+    """
+    is_weak = answer.headers.get(b"etag", b"").startswith(b"W/")
+    return answer.status < 300 and (is_weak or b"content-length" not in answer.headers)
+
+
+async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
+    yield data
+
+
+def _not_a_store() -> DeliveryFailed:
+    why = "The answer is not that of an S3 store. Check the port in the URL."
+    return DeliveryFailed(why, is_down=True)

@@ -1,0 +1,75 @@
+"""Signs the requests to another store, for the region and the time that it asks for."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+
+import attrs
+
+from dynamo.features.access.rules.signature_v4 import (
+    ALGORITHM,
+    ClientSignature,
+    RequestLine,
+    sign,
+    signing_key,
+)
+from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.text.keys import StoreKey
+from dynamo.text.urls import TargetUrl
+
+USUAL_REGION = "us-east-1"
+
+_REGION_IN_HOST = re.compile(
+    r"(?:^|\.)s3[.-](?:.*\.)?([a-z]{2}(?:-[a-z]+)+-[0-9]+)\.(?:vpce\.)?"
+    r"(?:amazonaws\.com(?:\.cn)?|backblazeb2\.com)$"
+)
+
+
+def guess_region(url: TargetUrl, given: str) -> str:
+    """Return the region that an operator has given, or else the one in the name of the host."""
+    found = _REGION_IN_HOST.search(url.host)
+    return found[1] if found and given == USUAL_REGION else given
+
+
+@attrs.define(eq=False)
+class StoreSigner:
+    """Signs for one store."""
+
+    url: TargetUrl
+    region: str
+    wall_ms: Callable[[], int]
+    _ahead_s: float = 0.0
+    """Seconds by which the clock of the store is ahead."""
+
+    def sign(self, line: RequestLine, key: StoreKey) -> dict[bytes, bytes]:
+        """Return the headers of a request with its signature."""
+        now = datetime.fromtimestamp(self.wall_ms() / 1000 + self._ahead_s, UTC)
+        time = now.strftime("%Y%m%dT%H%M%SZ").encode()
+        scope = b"%b/%b/s3/aws4_request" % (time[:8], self.region.encode())
+        fields = {**line.fields, b"x-amz-date": time}
+        if key.session_token:
+            fields[b"x-amz-security-token"] = key.session_token.encode()
+        covered = {**fields, b"host": self.url.authority.encode()}
+        names = tuple(sorted(covered))
+        draft = ClientSignature(key.id, time, scope, names, b"", fields[b"x-amz-content-sha256"])
+        text = draft.describe(RequestLine(line.method, line.path, line.query, covered))
+        value = sign(signing_key(key.secret, scope), text["StringToSign"])
+        said = (ALGORITHM, key.id.encode(), scope, b";".join(names), value)
+        fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % said
+        return fields
+
+    def learn_from(self, error: StoreRefused) -> bool:
+        """Take over the region or the time that a refusal names. Return False if it names none."""
+        if error.store_code in ("AuthorizationHeaderMalformed", "InvalidRegion") and error.region:
+            self.region = error.region
+            return True
+        if error.store_code == "RequestTimeTooSkewed":
+            with suppress(ValueError, OverflowError):
+                there = parsedate_to_datetime(error.date).replace(tzinfo=UTC).timestamp()
+                self._ahead_s = there - self.wall_ms() / 1000
+                return True
+        return False

@@ -1,0 +1,277 @@
+"""Stores one version in any S3 store, with the requests that all S3 clients send."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from html import escape
+from itertools import accumulate, pairwise
+from typing import Literal
+
+import attrs
+
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.encryption.service import key_kind
+from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.features.mirrors.s3_client.labels import LABEL, headers_of, label_of, write_label
+from dynamo.features.mirrors.s3_client.probes import StoreProber
+from dynamo.features.mirrors.s3_client.remote_bucket import (
+    HELD_BYTES_MAX,
+    Headers,
+    Payload,
+    RemoteBucket,
+    etag_in,
+    make_payload,
+    piece_bytes,
+    read_payload,
+    xml_in,
+)
+from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, TAGS, Ask, Habits, tag_header
+from dynamo.features.mirrors.source_bucket import Original, Originals
+from dynamo.features.tags.rules import tags_of
+from dynamo.kernel.model.formats.parts import PARTS_META
+
+PUT_BYTES_MAX = 5 * 1024**3
+"""Size of the largest body that AWS takes in one request."""
+
+UNFINISHED_MAX = 100
+"""Interrupted uploads that a mirror remembers, so that it can go on with them."""
+
+FAILURES_MAX = 3
+"""Tries with an internal error after which an upload begins anew. Ceph answers so if it is gone."""
+
+_MD5 = re.compile("[0-9a-f]{32}")
+_NO_TAGS = (400, 403, 405, 501)
+"""The statuses of a store that keeps no tags, or does not let the key use them."""
+
+Spans = Sequence[tuple[int, int]]
+"""The start and the stop of each part of an upload."""
+
+
+@attrs.define
+class _Unfinished:
+    """An upload in parts."""
+
+    label: str
+    spans: Spans
+    id: str
+    etags: list[str] = attrs.field(factory=list)
+    failures: int = 0
+    """Internal errors of the store since the last part has arrived."""
+
+
+@attrs.define(eq=False)
+class Uploader:
+    """Sends versions to one bucket."""
+
+    target: RemoteBucket
+    prober: StoreProber = attrs.Factory(lambda self: StoreProber(self.target), takes_self=True)
+    habits: Habits = attrs.Factory(lambda self: Habits(self.target), takes_self=True)
+    _body_bytes_max: int = PUT_BYTES_MAX
+    """A larger body has been refused, by the store or by a proxy before it."""
+
+    _needs_even_parts: bool = False
+    _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
+
+    async def put(
+        self, originals: Originals, original: Original, condition: Headers
+    ) -> TargetAnswer:
+        """Store a version that was loaded, if the condition holds or the store knows none.
+
+        It is sent in the parts in which it came, so that it keeps its ETag. If the store refuses
+        their sizes, it is sent in even ones.
+        """
+        version = original.version
+        headers = {**headers_of(version), LABEL: write_label(original)}
+        headers |= tag_header(tags_of(version))
+        if key_kind(version):
+            headers |= await self.prober.find_encryption(original.key)
+        if TAGS in headers and not await self.prober.knows_tags(original.key):
+            self.habits.omissions.add("tags")
+        in_parts = partial(self._put_in_parts, originals, original, headers, condition)
+        even = _cut_evenly(version.size)
+        spans = await _find_spans(originals, original)
+        largest = max((stop - start for start, stop in spans), default=version.size)
+        is_uneven = _is_uneven(spans)
+        if largest > self._body_bytes_max or (is_uneven and self._needs_even_parts):
+            return await in_parts(even)
+        try:
+            if spans:
+                return await in_parts(spans)
+            body = await _read(originals, original, 0, version.size)
+            ask = partial(self.target.ask, "PUT", original.key, body=body)
+            return _check_arrival(
+                await self.habits.send("put", ask, {**headers, **condition}), body
+            )
+        except StoreRefused as error:
+            is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
+            is_at_end = error.asked.method == "POST" and "uploadId" in error.asked.query
+            if is_too_large and largest > even[0][1]:
+                self._body_bytes_max = min(self._body_bytes_max, largest - 1)
+            elif is_uneven and is_at_end and error.status == 400 and not error.is_down:
+                self._needs_even_parts = True
+            else:
+                raise
+        return await in_parts(even)
+
+    async def _put_in_parts(
+        self,
+        originals: Originals,
+        original: Original,
+        headers: Headers,
+        condition: Headers,
+        spans: Spans,
+    ) -> TargetAnswer:
+        key = original.key
+        upload = await self._begin(key, label_of(original), spans, headers)
+        try:
+            for start, stop in spans[len(upload.etags) :]:
+                number, body = len(upload.etags) + 1, await _read(originals, original, start, stop)
+                answer = await self.target.put_part(key, upload.id, number, body)
+                # Another task, such as a repair, may send the same upload.
+                upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, body))]
+                upload.failures = 0
+            listed = "".join(
+                f'<Part><PartNumber>{n}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
+                for n, etag in enumerate(upload.etags, 1)
+            )
+            body = make_payload(
+                f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+            )
+            ask = partial(self.target.ask, "POST", key, {"uploadId": upload.id}, body=body)
+            answer = await self.habits.send("complete", ask, condition)
+        except StoreRefused as error:
+            upload.failures += error.status == 500
+            is_final = (
+                error.status < 500 and not error.is_down and error.store_code != "RequestTimeout"
+            )
+            if is_final or upload.failures >= FAILURES_MAX:
+                await self.give_up(key)
+            raise
+        # Status 200 and blanks only say that the store has begun.
+        if b"CompleteMultipartUploadResult" not in answer.body:
+            raise DeliveryFailed("The other store has not confirmed the end of the upload.")
+        self._unfinished.pop(key, None)
+        return answer
+
+    async def _begin(self, key: str, label: str, spans: Spans, headers: Headers) -> _Unfinished:
+        """Return the upload of a version, which an earlier try may have begun."""
+        upload = self._unfinished.get(key)
+        if upload is not None and (upload.label, upload.spans) == (label, spans):
+            return upload
+        await self.give_up(key)
+        if len(self._unfinished) >= UNFINISHED_MAX:
+            await self.give_up(next(iter(self._unfinished)))
+        ask = partial(self.target.ask, "POST", key, {"uploads": ""})
+        upload_id = xml_in(await self.habits.send("begin", ask, headers)).findtext("UploadId", "")
+        upload = self._unfinished[key] = _Unfinished(label, spans, upload_id)
+        return upload
+
+    async def give_up(self, key: str) -> None:
+        """Abort the interrupted upload of a file, if there is one."""
+        upload = self._unfinished.pop(key, None)
+        if upload is not None:
+            with suppress(DeliveryFailed):
+                await self.target.abort_upload(key, upload.id)
+
+    async def match_tags(
+        self, key: str, query: Mapping[str, str], tags: Mapping[str, str], *, writes: bool
+    ) -> Literal["equal", "different", "lacking"]:
+        """Compare the tags of a copy with `tags`. If it `writes`, replace others.
+
+        `query` names a version. "lacking" means that the store or the access key forbids them.
+        """
+        answer = await self._ask_for_tags(key, query)
+        there = _tags_in(answer)
+        if (there or {}) == tags:
+            return "equal"
+        if there is None:
+            is_possible = False
+        elif writes:
+            is_possible = await self._write_tags(key, query, tags)
+        else:
+            # B2 shows that a file has no tags, but takes none.
+            is_possible = bool(there) or await self.prober.can_tag(key, tags)
+        if not is_possible:
+            self.habits.omissions.add(
+                "tags" + " (or the key may not read them)" * (answer.status == 403)
+            )
+        return "different" if is_possible else "lacking"
+
+    async def read_tags(self, key: str, query: Mapping[str, str]) -> dict[str, str] | None:
+        """Return the tags of a copy, or None if the store tells none. `query` names a version."""
+        return _tags_in(await self._ask_for_tags(key, query))
+
+    async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetAnswer:
+        return await self.target.ask("GET", key, {**query, "tagging": ""}, accept=(*_NO_TAGS, 404))
+
+    async def _write_tags(
+        self, key: str, query: Mapping[str, str], tags: Mapping[str, str]
+    ) -> bool:
+        """Replace the tags of a copy whose tags could be read. `query` names a version.
+
+        Return False if the store does not take them.
+        """
+        pairs = "".join(
+            f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
+            for name, value in tags.items()
+        )
+        text = f"<Tagging><TagSet>{pairs}</TagSet></Tagging>" if tags else ""
+        ask = partial(self.target.ask, "PUT" if tags else "DELETE", key, {**query, "tagging": ""})
+        answer = await ask(body=make_payload(text.encode()), accept=_NO_TAGS)
+        return answer.status not in _NO_TAGS
+
+    async def as_far_as_known(self, ask: Ask, condition: Headers) -> TargetAnswer:
+        """Send the request that deletes a copy, with its condition if the store knows that."""
+        return await self.habits.send("delete", ask, condition)
+
+
+async def _find_spans(originals: Originals, original: Original) -> Spans:
+    """Return the parts in which a version keeps its ETag, or none for a single request."""
+    version = original.version
+    if PARTS_META in version.meta:
+        assert original.found is not None
+        parts = await originals.coordinator.parts(original.found, version)
+        ends = [*accumulate(part.size for part in parts)]
+        return list(pairwise([0, *ends])) or _cut_evenly(version.size)
+    is_whole = version.size <= HELD_BYTES_MAX or _MD5.fullmatch(version.etag)
+    return [] if is_whole else _cut_evenly(version.size)
+
+
+def _tags_in(answer: TargetAnswer) -> dict[str, str] | None:
+    if answer.status == 404:  # Some stores say so of a file without tags.
+        return {}
+    # A store that does not know the parameter answers with the file.
+    if answer.status != 200 or b"<Tag" not in answer.body[:200]:
+        return None
+    return {
+        tag.findtext("Key", ""): tag.findtext("Value", "") for tag in xml_in(answer).iter("Tag")
+    }
+
+
+def _cut_evenly(size: int) -> Spans:
+    return list(pairwise([*range(0, size or 1, piece_bytes(size)), size]))
+
+
+def _is_uneven(spans: Spans) -> bool:
+    """Return False if all parts have one size, apart from a smaller last one. R2 demands that."""
+    sizes = [stop - start for start, stop in spans]
+    return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
+
+
+def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
+    """Return an answer. Raise `DeliveryFailed` if its ETag shows that other bytes have arrived.
+
+    Most stores check the digests themselves.
+    """
+    etag = etag_in(answer).lower()
+    if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:
+        raise DeliveryFailed("The other store has received other bytes than those that were sent.")
+    return answer
+
+
+async def _read(originals: Originals, original: Original, start: int, stop: int) -> Payload:
+    return await read_payload(partial(originals.stream, original, start, stop), stop - start)

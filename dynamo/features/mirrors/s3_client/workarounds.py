@@ -1,0 +1,193 @@
+"""Learns what a store cannot do, and what to do instead.
+
+Stores refuse the same thing with different statuses and words, so a refusal proves little. It only
+suggests *concessions*: changes of the request. The mirror tries them, the fewest first. Those with
+which the store accepts the request were needed, and become its *habits*.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from math import inf
+from urllib.parse import quote, urlencode
+
+import attrs
+
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.features.mirrors.s3_client.header_encoding import META, spell_plainly
+from dynamo.features.mirrors.s3_client.labels import LABEL, move_label
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, etag_in
+
+ENCRYPTION = b"x-amz-server-side-encryption"
+TAGS = b"x-amz-tagging"
+LOCKS = b"x-amz-bucket-object-lock-enabled"
+
+TRIES_MAX = 8
+"""Times that one request is sent with different concessions."""
+
+RETRY_S = 3600.0
+"""Seconds after which a mirror tries again what it had to leave out. Stores and rights change."""
+
+META_BYTES_MAX = 2048
+"""Size of the metadata that all stores take, with the whole names of its headers."""
+
+Ask = Callable[..., Awaitable[TargetAnswer]]
+"""Sends a request with the `headers` that it is given."""
+
+_CONDITIONS = (b"if-match", b"if-none-match")
+_HINTS = (b"cache-control", b"content-disposition", b"content-language", b"expires")
+"""Headers without which the content is still read rightly. B2 checks their grammar."""
+
+
+@attrs.frozen(eq=False)
+class Concession:
+    """A change of the headers of a request."""
+
+    change: Callable[[Headers], Headers]
+    may_help: Callable[[StoreRefused], bool]
+    lasts_s: float = 0.0
+    """Seconds for which it is made from the start, once it has helped. 0 if it is for one file."""
+
+    omission: str = ""
+    """The thing that copies lack because of it."""
+
+
+def tag_header(tags: Mapping[str, str]) -> Headers:
+    """Return the header that gives a new file these tags, or none without tags."""
+    return {TAGS: urlencode(tags, quote_via=quote).encode()} if tags else {}
+
+
+def _without(*names: bytes) -> Callable[[Headers], Headers]:
+    return lambda headers: {name: value for name, value in headers.items() if name not in names}
+
+
+def _unquote_etag(headers: Headers) -> Headers:
+    return {n: value.strip(b'"') if n == b"if-match" else value for n, value in headers.items()}
+
+
+def _spell_plainly(headers: Headers) -> Headers:
+    return {name: spell_plainly(name, value) for name, value in headers.items()}
+
+
+def _ask_for_encryption(headers: Headers) -> Headers:
+    return {ENCRYPTION: b"AES256", **headers} if b"content-type" in headers else headers
+
+
+def _make_room(headers: Headers) -> Headers:
+    size = sum(len(name) + len(value) for name, value in headers.items() if name.startswith(META))
+    return move_label(headers) if size > META_BYTES_MAX and LABEL in headers else headers
+
+
+def _is_unknown(error: StoreRefused, name: str) -> bool:
+    """Return True if a store may not know the header whose name matches the pattern `name`."""
+    if named := re.search(r"\b(x-amz|if)-[a-z-]+", error.said.lower()):
+        return error.status in (400, 501) and bool(re.search(name, named[0]))
+    return error.status == 501 or error.store_code in ("NotImplemented", "InvalidArgument")
+
+
+def _leave_out_hint(name: bytes) -> Concession:
+    def is_named(error: StoreRefused) -> bool:
+        return error.status == 400 and name.decode() in error.said.lower()
+
+    return Concession(_without(name), is_named, omission=f"the header {name.decode().title()}")
+
+
+_CONCESSIONS = (
+    # Ceph compares the ETag with its quotes.
+    Concession(_unquote_etag, lambda error: error.status == 412, inf),
+    Concession(
+        _without(*_CONDITIONS),
+        lambda error: error.status == 412 or _is_unknown(error, "-match"),
+        RETRY_S,
+    ),
+    Concession(_make_room, lambda error: error.status in (400, 431)),
+    # It is for one file, because a store that takes one odd value should keep it as it is.
+    Concession(_spell_plainly, lambda error: error.status == 400 or error.is_about_signature),
+    # Many policies at AWS deny each upload that does not ask for encryption.
+    Concession(_ask_for_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
+    Concession(_without(TAGS), lambda error: _is_unknown(error, "tagging"), RETRY_S, "tags"),
+    Concession(
+        _without(TAGS),
+        lambda error: error.store_code in ("AccessDenied", "InvalidTag", "BadRequest"),
+        omission="tags",
+    ),
+    *map(_leave_out_hint, _HINTS),
+    Concession(_without(LOCKS), lambda error: error.status in (400, 403, 501)),
+)
+"""All concessions. Those that cost nothing come first."""
+
+
+@attrs.define(eq=False)
+class Habits:
+    """The knowledge that a mirror has gained about one bucket of another store."""
+
+    target: RemoteBucket
+    omissions: set[str] = attrs.field(factory=set)
+    """The things that some copies have been sent without."""
+
+    _until: dict[tuple[str, Concession], float] = attrs.field(factory=dict)
+    """The time until which a concession is made, for each kind of request."""
+
+    async def send(self, kind: str, ask: Ask, headers: Headers) -> TargetAnswer:
+        """Return the answer to a request, with as few concessions as the store needs.
+
+        `kind` names the operation, because a store may know a header for one but not for another.
+        An error with status 412 means that the copy has really changed.
+        """
+        now = self.target.clock.seconds()
+        usual = frozenset(each for each in _CONCESSIONS if self._until.get((kind, each), 0) > now)
+        waiting, seen = [usual], [_concede(usual, headers)]
+        errors: list[StoreRefused] = []
+        while waiting and len(errors) < TRIES_MAX:
+            made = waiting.pop(0)
+            sent = _concede(made, headers)
+            try:
+                answer = await ask(headers=sent)
+            except StoreRefused as error:
+                if error.status == 412 and not await self._still_holds(error.asked.key, headers):
+                    raise
+                errors.append(error)
+                helpful = [made | {each} for each in _CONCESSIONS if each.may_help(error)]
+                if not helpful and (error.is_down or error.status in (404, 409, 413, 500)):
+                    raise
+                for more in helpful:
+                    if (changed := _concede(more, headers)) not in seen:
+                        seen.append(changed)
+                        waiting.append(more)
+            else:
+                self._until |= {(kind, each): now + each.lasts_s for each in made - usual}
+                self.omissions |= {
+                    each.omission for each in made if each.change(headers) != headers
+                } - {""}
+                return answer
+        raise _choose(errors)
+
+    async def _still_holds(self, key: str, headers: Mapping[bytes, bytes]) -> bool:
+        """Return True if the condition of a request is true, although the store has denied it."""
+        if not (key and headers.keys() & _CONDITIONS):
+            return False
+        head = await self.target.head(key)
+        if b"if-match" not in headers:
+            return head.status == 404
+        wanted = headers[b"if-match"].decode("latin-1").removeprefix("W/").strip('"')
+        return head.status != 404 and etag_in(head) == wanted
+
+
+def _concede(made: frozenset[Concession], headers: Headers) -> Headers:
+    for each in _CONCESSIONS:
+        headers = each.change(headers) if each in made else headers
+    return headers
+
+
+def _choose(errors: list[StoreRefused]) -> StoreRefused:
+    """Return the refusal that is most likely the cause: the first that is about no spare header."""
+    causes = (
+        error
+        for error in errors
+        if error.status != 412
+        and not error.is_about_signature
+        and not _is_unknown(error, "tagging|-match")
+    )
+    return next(causes, errors[-1])

@@ -1,0 +1,191 @@
+"""The mirrors of a bucket as S3 clients know them: the rules of its replication (`?replication`).
+
+A rule names its bucket as `arn:dynamo:s3::REMOTE:BUCKET`. As on AWS, `arn:aws:s3:::BUCKET` is
+enough if the rule's `Account` names the remote, or if the bucket may use only one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from xml.etree.ElementTree import Element
+
+from dynamo.features.feed.rules.listening import REPLICATION
+from dynamo.features.mirrors.remotes import read_remotes
+from dynamo.features.mirrors.rules.configuration import (
+    MirrorRule,
+    Remote,
+    check_bucket_there,
+    make_mirror_id,
+    mirrors_of,
+    replace_mirrors,
+)
+from dynamo.features.mirrors.rules.last_copies import Deletes
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import (
+    child_text,
+    element,
+    parse,
+    refuse_others,
+    require_only,
+    xml_answer,
+)
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.names import check_prefix
+
+_ROOT = "ReplicationConfiguration"
+_BYTES_MAX = 128 * 1024
+_ID_CHARS_MAX = 255
+_ARN = re.compile(r"arn:[\w-]+:s3:[\w-]*:([^:]*):([^:]+)")
+
+
+async def get(store: S3Store, call: S3Call) -> Answer:
+    """Return the mirrors of a bucket as rules."""
+    if not await read_configuration(store, call, REPLICATION):
+        raise S3Error(404, "ReplicationConfigurationNotFoundError", "The bucket has no mirror.")
+    mirrors = mirrors_of(call.known_bucket.properties)
+    return xml_answer(_ROOT, [element("Role", mirrors[0].role), *map(_rule_element, mirrors)])
+
+
+async def put(store: S3Store, call: S3Call) -> Answer:
+    """Give a bucket one mirror for each rule, in place of those that it has."""
+    call.access.require("configure", call.bucket)
+    root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
+    require_only(root, "Role", repeated=("Rule",))
+    remotes, role = read_remotes(store.coordinator.buckets.buckets), child_text(root, "Role") or ""
+    mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
+    if not mirrors:
+        raise S3Error(400, "MalformedXML", "Send at least one Rule.")
+    for mirror in mirrors:
+        # A mirror reads for its maker.
+        call.access.require("GetObject", call.bucket, mirror.prefix)
+    now_ms = store.coordinator.wall_ms()
+    await change_configuration(store, call, lambda known: replace_mirrors(known, mirrors, now_ms))
+    return Answer(200, [])
+
+
+async def delete(store: S3Store, call: S3Call) -> Answer:
+    """End all mirrors of a bucket. The copies stay."""
+    await change_configuration(store, call, {REPLICATION: ""})
+    return Answer(204, [])
+
+
+def _read_rule(
+    rule: Element, role: str, bucket: Bucket, remotes: Mapping[str, Remote]
+) -> MirrorRule:
+    switches = ("DeleteMarkerReplication", "DeleteReplication", "ExistingObjectReplication")
+    known = ("ID", "Priority", "Status", "Prefix", "Filter", "Destination", *switches)
+    require_only(rule, *known, "SourceSelectionCriteria")
+    for criteria in rule.findall("SourceSelectionCriteria"):
+        # No version here counts as a replica, so either status of that switch is true.
+        require_only(criteria, "ReplicaModifications", "SseKmsEncryptedObjects")
+        _refuse_enabled(criteria, "SseKmsEncryptedObjects")
+        _is_enabled(criteria.find("ReplicaModifications"))
+    if not _is_enabled(rule.find("ExistingObjectReplication")):
+        why = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
+        raise _not_offered(why)
+    priority, rule_id = child_text(rule, "Priority"), child_text(rule, "ID") or ""
+    if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
+        raise S3Error(400, "InvalidArgument", "The ID is too long, or the Priority is no number.")
+    remote, there, arn = _read_destination(rule.find("Destination"), bucket, remotes)
+    prefix = check_prefix(_read_prefix(rule))
+    return MirrorRule(
+        id=rule_id or make_mirror_id((remote, there, prefix)),
+        remote=remote,
+        bucket=there,
+        prefix=prefix,
+        is_enabled=_is_enabled(rule),
+        priority=int(priority) if priority else None,
+        role=role,
+        arn=arn,
+    ).with_deletes(_read_deletes(rule))
+
+
+def _read_deletes(rule: Element) -> Deletes:
+    """Return the deletes that a rule asks for. `DeleteReplication` is an element of MinIO."""
+    markers, versions = (
+        (switch := rule.find(name)) is not None and _is_enabled(switch)
+        for name in ("DeleteMarkerReplication", "DeleteReplication")
+    )
+    return "none" if not markers else "all" if versions else "markers"
+
+
+def _refuse_enabled(parent: Element, name: str) -> None:
+    if any(map(_is_enabled, parent.findall(name))):
+        raise _not_offered(f"{name} is not supported. Leave it out, or make it Disabled.")
+
+
+def _read_prefix(rule: Element) -> str:
+    found = rule.find("Filter")
+    if found is None:
+        return child_text(rule, "Prefix") or ""
+    if rule.find("Prefix") is not None:
+        raise S3Error(400, "MalformedXML", "A Rule has either a Prefix or a Filter.")
+    found = found[0] if len(found) == 1 and found[0].tag == "And" else found
+    refuse_others(found, "Prefix")
+    require_only(found, "Prefix")
+    return child_text(found, "Prefix") or ""
+
+
+def _read_destination(
+    destination: Element | None, bucket: Bucket, remotes: Mapping[str, Remote]
+) -> tuple[str, str, str]:
+    """Return the remote, the bucket there, and the ARN of that as the client has written it."""
+    if destination is None:
+        raise S3Error(400, "MalformedXML", "Each Rule needs a Destination.")
+    refuse_others(destination, "Bucket", "Account", "StorageClass", "Metrics", "ReplicationTime")
+    for name in ("Metrics", "ReplicationTime"):
+        _refuse_enabled(destination, name)
+    if child_text(destination, "StorageClass") not in (None, "STANDARD"):
+        raise _not_offered("Copies have the storage class STANDARD.")
+    arn = child_text(destination, "Bucket") or ""
+    found = _ARN.fullmatch(arn)
+    if found is None:
+        raise S3Error(400, "InvalidArgument", "Name the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
+    there, named = check_bucket_there(found[2]), found[1] or child_text(destination, "Account")
+    usable = [name for name, remote in remotes.items() if remote.is_for(bucket, there)]
+    if named in usable:
+        return str(named), there, arn if found[1] else ""
+    if len(usable) == 1 and not named:
+        return usable[0], there, arn
+    advice = f"Write arn:dynamo:s3::REMOTE:{there}, with one of these: {', '.join(usable)}."
+    if not usable:
+        advice = "An operator allows one with: dynamo remote add NAME URL"
+    raise S3Error(
+        400, "InvalidRequest", f"{arn} names no remote that this bucket may use. {advice}"
+    )
+
+
+def _is_enabled(switch: Element | None) -> bool:
+    status = "Enabled" if switch is None else child_text(switch, "Status")
+    if status not in ("Enabled", "Disabled"):
+        raise S3Error(400, "MalformedXML", "Each Status is Enabled or Disabled.")
+    return status == "Enabled"
+
+
+def _rule_element(mirror: MirrorRule) -> str:
+    arn = mirror.arn or f"arn:dynamo:s3::{mirror.remote}:{mirror.bucket}"
+    return element(
+        "Rule",
+        None,
+        element("ID", mirror.id),
+        "" if mirror.priority is None else element("Priority", mirror.priority),
+        element("Filter", None, element("Prefix", mirror.prefix) if mirror.prefix else ""),
+        _status(mirror.is_enabled),
+        element("Destination", None, element("Bucket", arn)),
+        element("DeleteMarkerReplication", None, _status(mirror.deletes != "none")),
+        element("DeleteReplication", None, _status(True)) if mirror.deletes == "all" else "",
+    )
+
+
+def _status(is_enabled: bool) -> str:
+    return element("Status", "Enabled" if is_enabled else "Disabled")
+
+
+def _not_offered(detail: str) -> S3Error:
+    return S3Error(501, "NotImplemented", detail)

@@ -1,0 +1,347 @@
+"""Copies files to another cluster of this store, by offers
+(`dynamo.features.mirrors.rules.offers`)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from contextlib import aclosing
+from functools import partial
+from hashlib import blake2b
+from typing import NamedTuple, TypeVar
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.errors import DynamoError, NotReady
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.encryption.service import key_kind
+from dynamo.features.feed.rules.listening import KEEP_S
+from dynamo.features.mirrors.read_copies import ContentCheck
+from dynamo.features.mirrors.rules.last_copies import Caution, Copy
+from dynamo.features.mirrors.rules.offers import (
+    BODY_BYTES_MAX,
+    OFFERS_MAX,
+    RESOURCE,
+    Greeting,
+    Offer,
+    Offers,
+    Reply,
+    is_echo,
+    make_offer,
+)
+from dynamo.features.mirrors.s3_client.remote_bucket import (
+    RemoteBucket,
+    make_payload,
+    piece_bytes,
+    read_payload,
+)
+from dynamo.features.mirrors.source_bucket import (
+    ABSENT,
+    Difference,
+    Mismatch,
+    Original,
+    Originals,
+    Task,
+    Wanted,
+    explain_failure,
+    explain_ruling,
+    is_outage,
+    join_mismatches,
+)
+from dynamo.features.s3.multipart.stored_parts import gather
+from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_id
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+
+UNASKED_BYTES_MAX = 16 * 1024
+"""Size of the largest content that is sent before the receiver has asked for it."""
+
+_replies = msgspec.msgpack.Decoder(list[Reply])
+
+
+T = TypeVar("T")
+
+
+class GreetingOutdated(DeliveryFailed):
+    """The other bucket is no longer as its greeting has said, so other rules apply."""
+
+
+class _Wish(NamedTuple):
+    """A state that is to be offered again, with its content."""
+
+    wanted: Wanted
+    state: Original
+
+    over: int | None = None
+    is_forced: bool = False
+    """This and `over` are those of `Offer`."""
+
+
+@attrs.define(eq=False)
+class Offering:
+    """One look at some files of a mirror."""
+
+    originals: Originals
+    target: RemoteBucket
+    site: str
+    """Names the bucket of the originals."""
+
+    greeting: Greeting
+    caution: Caution
+    task: Task
+    contents: ContentCheck | None = None
+    _mismatches: dict[str, Mismatch] = attrs.field(factory=dict)
+
+    @property
+    def _is_trial(self) -> bool:
+        return self.task in ("audit", "compare")
+
+    async def copy(self, files: Sequence[Wanted]) -> dict[str, Mismatch]:
+        """Bring the copies of these files up to date, or compare them. Return what differed."""
+        read = await gather(self._read(wanted) for wanted in files)
+        states = [(w, state) for w, some in zip(files, read, strict=True) for state in some]
+        wishes: list[_Wish] = []
+        for at in range(0, len(states), OFFERS_MAX):
+            some = states[at : at + OFFERS_MAX]
+            replies = await self._offer([self._first_offer(state) for _, state in some])
+            if any(each.has_mirrors not in (None, self.greeting.has_mirrors) for each in replies):
+                raise GreetingOutdated(
+                    "The other bucket has got a mirror, or lost it.", is_down=True
+                )
+            pairs = zip(some, replies, strict=True)
+            made = await gather(self._guarded(s, self._weigh(w, s, r)) for (w, s), r in pairs)
+            wishes += [wish for wish in made if wish is not None and not self._is_trial]
+        # Small files go together, and need not wait for large ones.
+        together: list[_Wish] = []
+        for wish in sorted(wishes, key=lambda wish: wish.state.version.size):
+            size = sum(each.state.version.size for each in (*together, wish))
+            if together and (size > BODY_BYTES_MAX or len(together) == OFFERS_MAX):
+                await self._fulfil(together)
+                together = []
+            together.append(wish)
+        await self._fulfil(together)
+        return self._mismatches
+
+    async def _read(self, wanted: Wanted) -> list[Original]:
+        """Return the states of a file that are to be offered."""
+        try:
+            states = await self.originals.read(wanted)
+        except DynamoError as error:
+            self._note(wanted.key, explain_failure(error, 0))
+            return []
+        unknown = sorted(filter(is_id, wanted.ids_there - {state.id for state in states}))
+        states += [Original(wanted.key, version_id, ABSENT) for version_id in unknown]
+        return [state for state in states if self._is_offered(wanted, state)]
+
+    def _is_offered(self, wanted: Wanted, state: Original) -> bool:
+        version, deletes = state.version, self.caution.deletes
+        if is_delete_marker(version):
+            # The marker `null` would replace a version.
+            return deletes == "all" or (deletes == "markers" and state.id != NULL)
+        if version.deleted and not self._is_trial:
+            is_free = self.caution.unasked_after_ms(state.key, state.known) is not None
+            if deletes == "none" or not (self.greeting.now_ms or is_free or not version.stamp):
+                return False
+        if self.task in ("compare", "repair") or not version.notes:
+            return True
+        # The site from which a file has come may have lost it. But if the file is old, that site
+        # may as well have deleted it, and forgotten that.
+        is_young = wall_ms_of(version.stamp) > self.greeting.now_ms - KEEP_S * 1000
+        if wanted.is_missed and is_young:
+            return True
+        return not is_echo(version, make_offer(state.key, state.id, version), self.greeting.site)
+
+    async def _weigh(self, wanted: Wanted, state: Original, reply: Reply) -> _Wish | None:
+        """Note what the first reply says about a file. Return what is to be sent, if anything."""
+        if reply.verdict == "has" and self.task in ("compare", "repair"):
+            return await self._look_closer(state, reply)
+        if reply.verdict in ("has", "stored", "refused"):
+            self._note_end(state, reply)
+            return None
+        if reply.verdict == "newer":
+            # The newer copy may be that of a write which this node has not read yet.
+            old, state = state, await self.originals.read_again(wanted, state.id)
+            if state.version.place != old.version.place and state.version.stamp >= reply.stamp:
+                return _Wish(wanted, state)
+            if not self._may_overrule(reply):
+                if reply.has_file:
+                    # What others have written there is on its way here, so nobody has to decide.
+                    found = self._judge(state, reply)
+                    self._note(
+                        state.key, found._replace(is_due=False, is_held=found.risk == "lost")
+                    )
+                elif not state.version.deleted:
+                    self._note(state.key, Mismatch("newer"))
+                return None
+        if not reply.has_file:
+            if not state.version.deleted:
+                self._note_trial(state, Mismatch("missing", is_due=True))
+            return _Wish(wanted, state, reply.stamp if reply.verdict == "newer" else None)
+        mismatch = self._judge(state, reply)
+        if not mismatch.is_due:
+            self._note(state.key, mismatch)
+            return None
+        self._note_trial(state, mismatch)
+        return _Wish(wanted, state, reply.stamp)
+
+    def _judge(self, state: Original, reply: Reply) -> Mismatch:
+        """Return what a live copy that differs means for its file."""
+        copy = Copy(
+            reply.etag,
+            reply.stamp,
+            reply.arrived_ms,
+            reply.is_yours,
+            state.id,
+            state.id if self.greeting.has_versions else "",
+            reply.is_marker,
+        )
+        ruling, risk = self.caution.rule(state.key, copy, state.known)
+        difference: Difference = "different"
+        if state.version.deleted or (reply.verdict == "newer" and not reply.is_yours):
+            difference = "extra" if state.version.deleted else "newer"
+        mismatch = explain_ruling(ruling, risk, copy, difference)
+        is_unknown_marker = copy.is_marker and state.known.stamp is None
+        return mismatch._replace(at_risk=(copy,)) if is_unknown_marker else mismatch
+
+    async def _look_closer(self, state: Original, reply: Reply) -> _Wish | None:
+        """Compare the rest of a copy that is the same version as its original."""
+        version, reason = state.version, ""
+        if reply.has_other_notes:
+            reason = "It has other tags or locks."
+        elif self.contents is not None and reply.has_file and not is_delete_marker(version):
+            id_there = state.id if self.greeting.has_versions else ""
+            reason = await self.contents.explain(state, id_there)
+        if not reason:
+            return None
+        may_come_back = reply.has_other_notes and self.greeting.has_mirrors
+        is_left = self.task == "compare" or may_come_back or not self.greeting.now_ms
+        if is_left:
+            self._note(state.key, Mismatch("different", reason=reason))
+        return None if is_left else _Wish(Wanted(state.key), state, reply.stamp, is_forced=True)
+
+    def _may_overrule(self, reply: Reply) -> bool:
+        """Return False if the newer state that the receiver has will stay in any case."""
+        if not self.greeting.has_mirrors:
+            return True
+        if reply.is_yours and 0 < wall_ms_of(reply.stamp) <= self.caution.released_ms:
+            return True
+        # What is stored there may come back. So a read here must never go back in time by chance.
+        bucket = self.originals.bucket
+        quorum = self.originals.coordinator.quorum_for(bucket, STRICT, "read")
+        return reply.is_yours and (quorum.is_exact or not quorum.keeps_latest)
+
+    def _first_offer(self, state: Original) -> Offer:
+        version = state.version
+        is_at_hand = not (version.stripped or version.chunks or version.deleted)
+        if self.task == "follow" and is_at_hand and version.size <= UNASKED_BYTES_MAX:
+            return replace(self._describe(state), body=version.body)
+        return self._describe(state)
+
+    def _describe(self, state: Original) -> Offer:
+        """Return the offer of a state, without its content."""
+        offer = replace(
+            make_offer(state.key, state.id, state.version),
+            is_careful=True,
+            unasked_after_ms=self.caution.unasked_after_ms(state.key, state.known),
+        )
+        if offer.is_deleted or key_kind(state.version) != "cluster":
+            return offer
+        meta = {name: text for name, text in offer.meta.items() if name != KEY_META}
+        key = self.originals.coordinator.encryption.content_key(state.version)
+        return replace(offer, meta=meta, content_key=key)
+
+    async def _fulfil(self, wishes: Sequence[_Wish]) -> None:
+        """Offer states again, with their contents."""
+        made = await gather(self._guarded(wish.state, self._full_offer(wish)) for wish in wishes)
+        ready = [each for each in made if each is not None]
+        replies = await self._offer([offer for _, offer in ready]) if ready else []
+        for (state, offer), reply in zip(ready, replies, strict=True):
+            await self._guarded(state, self._finish(state, offer, reply))
+
+    async def _finish(self, state: Original, offer: Offer, reply: Reply) -> None:
+        if reply.upload_id:
+            reply = await self._upload(state, offer, reply)
+        if reply.verdict in ("wants", "asks", "newer"):
+            raise NotReady("The copy has changed while the file was sent.")
+        # Another sender may have been faster.
+        self._note_end(state, replace(reply, verdict="stored") if reply.verdict == "has" else reply)
+
+    async def _guarded(self, state: Original, work: Awaitable[T]) -> T | None:
+        """Return the result of some work for a file. If it fails for that file alone, note that."""
+        try:
+            return await work
+        except DynamoError as error:
+            if is_outage(error, state.version.size):
+                raise
+            self._note(state.key, explain_failure(error, state.version.size))
+            return None
+
+    async def _full_offer(self, wish: _Wish) -> tuple[Original, Offer] | None:
+        """Return the present state of a record with its offer, or None if there is no need."""
+        originals, state = self.originals, await self.originals.load(wish.state)
+        if not self._is_offered(wish.wanted, state):
+            return None
+        version, offer = state.version, self._describe(state)
+        # The ruling was about the state that was read first.
+        if (version.place, version.deleted) == (
+            wish.state.version.place,
+            wish.state.version.deleted,
+        ):
+            offer = replace(offer, over=wish.over, is_forced=wish.is_forced)
+        if offer.over is not None and offer.over >= offer.stamp and originals.announce is not None:
+            await originals.announce(offer.over + 1)  # The copy gets this stamp.
+        if version.deleted:
+            return state, offer
+        if version.size <= BODY_BYTES_MAX and PARTS_META not in version.meta:
+            async with aclosing(originals.stream(state, 0, version.size, as_stored=True)) as pieces:
+                return state, replace(offer, body=b"".join([piece async for piece in pieces]))
+        assert state.found is not None
+        parts = await originals.coordinator.parts(state.found, version)
+        return state, replace(
+            offer,
+            content_id=blake2b(b"".join(version.chunks), digest_size=16).hexdigest(),
+            pieces=-(-version.size // piece_bytes(version.size)),
+            part_list=encode_parts(parts)[0] if parts else b"",
+        )
+
+    async def _upload(self, state: Original, offer: Offer, reply: Reply) -> Reply:
+        """Send the pieces that the receiver lacks, and return its reply to the offer then."""
+        step = piece_bytes(offer.size)
+        for number in sorted(set(reply.lacking) & set(range(1, offer.pieces + 1))):
+            start, stop = (number - 1) * step, min(number * step, offer.size)
+            pieces = partial(self.originals.stream, state, start, stop, as_stored=True)
+            body = await read_payload(pieces, stop - start)
+            await self.target.put_part(offer.key, reply.upload_id, number, body)
+        return (await self._offer([offer]))[0]
+
+    async def _offer(self, offers: list[Offer]) -> list[Reply]:
+        request = Offers(site=self.site, offers=offers, is_trial=self._is_trial)
+        body = make_payload(msgspec.msgpack.encode(request))
+        answer = await self.target.ask("POST", query={RESOURCE: ""}, body=body)
+        try:
+            replies = _replies.decode(answer.body)
+        except (msgspec.MsgspecError, ValueError):
+            replies = []
+        if len(replies) != len(offers):
+            raise DeliveryFailed("The other cluster has not replied to all offers.", is_down=True)
+        return replies
+
+    def _note(self, key: str, mismatch: Mismatch) -> None:
+        self._mismatches[key] = join_mismatches(self._mismatches.get(key), mismatch)
+
+    def _note_trial(self, state: Original, mismatch: Mismatch) -> None:
+        """Note a difference, unless it is about to be mended."""
+        if self._is_trial:
+            self._note(state.key, mismatch)
+
+    def _note_end(self, state: Original, reply: Reply) -> None:
+        """Note the last reply to the offers of a state."""
+        version = state.version
+        if reply.verdict == "refused":
+            self._note(state.key, explain_failure(DeliveryFailed(reply.reason[:500]), version.size))
+        elif reply.verdict == "stored" and (reply.has_file or not version.deleted):
+            had: Difference = "extra" if version.deleted else "different"
+            self._note(state.key, Mismatch(had if reply.has_file else "missing", is_mended=True))

@@ -1,0 +1,415 @@
+"""Makes the copies in any S3 store match their originals: look there, read here, write, look again.
+
+Such a store gives a copy a time of its own, so an older state could overwrite a newer one. Three
+things prevent that. The copy is looked at before the original is read. A write has the condition
+that the copy is still the same. And afterwards the original is read again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+import attrs
+
+from dynamo.errors import DynamoError
+from dynamo.features.deliveries.http_client.limits import TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.encryption.service import key_kind
+from dynamo.features.mirrors.read_copies import ContentCheck, describe_head, describe_listed
+from dynamo.features.mirrors.rules.last_copies import Caution, Copy, Known
+from dynamo.features.mirrors.rules.version_plan import (
+    EXPIRY_MIN_MS,
+    FOREIGN,
+    MARKER,
+    VersionPlan,
+    fit_markers,
+    plan_versions,
+)
+from dynamo.features.mirrors.s3_client.labels import (
+    is_copy_of,
+    label_in,
+    label_of,
+    list_omissions,
+    sender_in,
+)
+from dynamo.features.mirrors.s3_client.remote_bucket import (
+    Headers,
+    Listed,
+    RemoteBucket,
+    StoreRefused,
+    etag_in,
+)
+from dynamo.features.mirrors.s3_client.uploader import Uploader
+from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
+from dynamo.features.mirrors.source_bucket import (
+    NO_RECORD,
+    VERSIONS_MAX,
+    Difference,
+    Mismatch,
+    Original,
+    Originals,
+    Task,
+    Wanted,
+    explain_failure,
+    explain_ruling,
+    is_outage,
+    join_mismatches,
+)
+from dynamo.features.s3.multipart.stored_parts import gather
+from dynamo.features.tags.rules import TAGS, tags_of
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+
+ROUNDS_MAX = 4
+"""Times that a file is written in a row. If it still differs, it waits for its next turn."""
+
+LABELS_MAX = 10_000
+"""Labels of versions that a mirror remembers."""
+
+AT_ONCE = 8
+"""Files of one page that are verified at the same time."""
+
+CUSTOMER_KEY = (
+    "The file is encrypted under a key that its owner keeps (SSE-C). Only another cluster of this "
+    "store can take such a file."
+)
+
+_MD5 = re.compile("[0-9a-f]{32}")
+
+_FLAWED = "flawed"
+"""Stands for the label of a copy that a repair replaces."""
+
+Labels = dict[tuple[str, str], tuple[str, str]]
+"""The labels and the senders of copies, by the key and the id that they have in the other store."""
+
+Outcome = tuple[Mismatch | None, bool]
+"""The way in which a copy has differed, and True if nothing is left to do."""
+
+
+@attrs.define(eq=False)
+class Matching:
+    """One look at some files of a mirror."""
+
+    originals: Originals
+    uploader: Uploader
+    labels: Labels
+    copies_versions: bool
+    """True if both buckets keep versions. Otherwise only the current one is copied."""
+
+    caution: Caution
+    task: Task
+    contents: ContentCheck | None = None
+
+    note_sent: Callable[[str], Awaitable[None]] | None = None
+    """Is called with the key of each copy that was sent with a label."""
+
+    _sizes: dict[str, int] = attrs.field(factory=dict)
+    """The size of the version of each file that was sent last."""
+
+    @property
+    def _is_trial(self) -> bool:
+        return self.task in ("audit", "compare")
+
+    @property
+    def _target(self) -> RemoteBucket:
+        return self.uploader.target
+
+    async def copy(self, files: Sequence[Wanted]) -> dict[str, Mismatch]:
+        """Bring the copies of these files up to date, or compare them. Return what differed."""
+        found: list[Mismatch | None] = []
+        for at in range(0, len(files), AT_ONCE):
+            found += await gather(map(self._copy_one, files[at : at + AT_ONCE]))
+        return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
+
+    async def _copy_one(self, wanted: Wanted) -> Mismatch | None:
+        first: Mismatch | None = None
+        try:
+            if why := await self.uploader.prober.explain_name(wanted.key):
+                if await self._is_there(wanted):
+                    raise DeliveryFailed(why)
+                return None
+            for tries in range(ROUNDS_MAX):
+                match = self._match_versions if self.copies_versions else self._match_current
+                found, is_done = await match(wanted, tries)
+                if self._is_trial:
+                    return found
+                if is_done and found is not None and not found.is_due:
+                    return join_mismatches(first, found)
+                first = first or (found and found._replace(is_mended=True, is_due=False))
+                if is_done:
+                    return first
+            raise DeliveryFailed("The file or its copy has changed each time it was sent.")
+        except DynamoError as error:
+            size = self._sizes.get(wanted.key, 0)
+            if is_outage(error, size):
+                raise
+            return explain_failure(error, size)
+
+    async def _is_there(self, wanted: Wanted) -> bool:
+        return _current_of(await self.originals.read(wanted)) is not None
+
+    async def _match_current(self, wanted: Wanted, tries: int) -> Outcome:
+        """Make the copy like the current version. `tries` counts the rounds before this one."""
+        key, ask = wanted.key, self._target.ask
+        head = await self._target.head(key)
+        has_copy, is_folder = head.status != 404, key.endswith("/")
+        if has_copy and is_folder:
+            # Some stores answer for each folder that has files, and fail conditions because of it.
+            listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
+            has_copy = any(each.key == key for each in listed)
+        states = await self.originals.read(wanted)
+        original = _current_of(states)
+        found: Mismatch | None = Mismatch("missing", is_due=True)
+        if original is None and not self._is_trial:
+            await self.uploader.give_up(key)
+        if original is None and not has_copy:
+            return None, True
+        if original is not None and has_copy and is_copy_of(original, head):
+            found = await self._look_closer(original, "", head)
+            if found is None or self._is_trial or tries:
+                return found or await self._match_tags(original, {}), True
+        elif has_copy:
+            copy = describe_head(head, self.originals.sender)
+            ruling, risk = self.caution.rule(key, copy, _known_of(states, original))
+            found = explain_ruling(ruling, risk, copy, "different" if original else "extra")
+            if not found.is_due:
+                return found, True
+        if original is not None and key_kind(original.version) == "customer":
+            raise DeliveryFailed(CUSTOMER_KEY)
+        if self._is_trial:
+            return found, False
+        etag = head.headers.get(b"etag", b"*")
+        condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
+        condition = {} if is_folder else condition
+        try:
+            if original is None:
+                await self.uploader.as_far_as_known(partial(ask, "DELETE", key), condition)
+            elif not (loaded := await self.originals.load(original)).version.deleted:
+                await self._put(loaded, condition)
+        except StoreRefused as error:
+            if error.store_code == "NoSuchKey" or error.status in (409, 412):
+                return found, False
+            raise
+        is_same = _summary(_current_of(await self.originals.read(wanted))) == _summary(original)
+        # A repair looks at what it has sent.
+        return found, is_same and not (self.task == "repair" and original and not tries)
+
+    async def _put(self, original: Original, condition: Headers) -> TargetAnswer:
+        self._sizes[original.key] = original.version.size
+        answer = await self.uploader.put(self.originals, original, condition)
+        if self.note_sent is not None:
+            await self.note_sent(original.key)
+        return answer
+
+    async def _look_closer(
+        self, original: Original, id_there: str, head: TargetAnswer | None = None
+    ) -> Mismatch | None:
+        """Return how the copy of a version differs from it, if somebody verifies the mirror."""
+        if self.task not in ("compare", "repair"):
+            return None
+        if self.contents is not None and (why := await self.contents.explain(original, id_there)):
+            return Mismatch("different", reason=why)
+        head = head or await self._target.head(original.key, id_there)
+        if not is_copy_of(original, head):
+            return Mismatch("different", reason="It has another size.")
+        etags = {original.version.etag, etag_in(head).lower()}
+        if len(etags) > 1 and all(map(_MD5.fullmatch, etags)) and ENCRYPTION not in head.headers:
+            return Mismatch("different", reason="It has another MD5.")
+        if names := list_omissions(original, head):
+            return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
+        return None
+
+    async def _match_versions(self, wanted: Wanted, tries: int) -> Outcome:
+        """Make the versions there like those here, as `_match_current` does with one."""
+        key, there = wanted.key, await self._list_versions(wanted.key)
+        if await self._shows_no_history(wanted, there):
+            return await self._match_current(wanted, tries)  # Or each try would add all again.
+        copies = [await self._describe(each) for each in there]
+        states = await self.originals.read(wanted)
+        live = [state for state in states if not state.version.deleted]
+        here = [state for state in live if key_kind(state.version) != "customer"]
+        by_label = {_label(state): state for state in here}
+        labels, left = self._sort_out(key, copies, states)
+        is_unknown = left is not None and not states and not self.caution.is_repair
+        if left is not None and (left.is_held or (is_unknown and FOREIGN in labels)):
+            return left, True
+        flaw: Mismatch | None = None
+        for at, label in enumerate(labels):
+            if label != MARKER and label in by_label:
+                found = await self._look_closer(by_label[label], there[at].id)
+                flaw = flaw or found
+                if found is not None and not (tries or self._is_trial):
+                    labels[at] = _FLAWED
+        plan = plan_versions(
+            fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_trial),
+            labels,
+            copies_deletes=self.caution.deletes != "none",
+            fills_past=self._fills_past(here),
+        )
+        if plan.added or plan.removed:
+            if not self._is_trial:
+                await self._carry_out(key, plan, by_label, there)
+            difference: Difference = "different" if there else "missing"
+            found = flaw or Mismatch(difference if here else "extra", is_due=True)
+            return join_mismatches(left, found) if self._is_trial else found, False
+        for each, label in zip(there, labels, strict=True):
+            if label in by_label and label != MARKER:
+                changed = await self._match_tags(by_label[label], {"versionId": each.id})
+                flaw = flaw or changed
+        if len(here) < len(live):
+            raise DeliveryFailed(CUSTOMER_KEY)
+        return join_mismatches(left, flaw) if flaw else left, True
+
+    def _fills_past(self, here: Sequence[Original]) -> bool:
+        """Return True if versions that are older than all copies are to be sent too."""
+        oldest_ms = wall_ms_of(here[0].version.stamp) if here else 0
+        may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
+        is_asked = self.task in ("compare", "repair") or self.caution.released_ms > 0
+        return is_asked or not may_have_expired
+
+    def _sort_out(
+        self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
+    ) -> tuple[list[str], Mismatch | None]:
+        """Return the labels of a file's copies for a plan, and what is wrong with those that stay.
+
+        A version that is to stay although this side lacks it counts as `FOREIGN`.
+        """
+        known = {state.id: state.known for state in states}
+        alive = {_label(state) for state in states if not state.version.deleted}
+        places = (at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive)
+        last_alive = max(places, default=-1)
+        caution, labels, left = self.caution, list[str](), None
+        for at, (label, copy) in enumerate(copies):
+            if label == MARKER or label in alive:
+                labels.append(label)
+                continue
+            here = known.get(copy.id, NO_RECORD) if label else NO_RECORD
+            # Even if the version `null` was replaced, this one is only deleted.
+            ruling, risk = caution.rule(key, copy, here._replace(etag=None))
+            if ruling == "go" and label:
+                labels.append(label)
+                continue
+            labels.append(FOREIGN)
+            found = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
+            if risk == "foreign" and states and at > last_alive:
+                found = found._replace(difference="newer", is_held=True)  # It would be hidden.
+            if risk and at + 1 < len(copies) and copies[at + 1][0] == MARKER:
+                marker = copies[at + 1][1]
+                if at + 2 < len(copies) and copy.stamp:
+                    # It may have arrived after the next version was written.
+                    marker = marker._replace(stamp=copy.stamp + 1)
+                found = found._replace(at_risk=(copy, marker))
+            left = join_mismatches(left, found)
+        return labels, left
+
+    async def _carry_out(
+        self, key: str, plan: VersionPlan, by_label: dict[str, Original], there: Sequence[Listed]
+    ) -> None:
+        for label in plan.added:
+            if label == MARKER:
+                await self._target.ask("DELETE", key)
+            elif not await self._add_version(by_label[label]):
+                return  # The plan is outdated, and might delete what it has not added again.
+        for at in plan.removed:
+            await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
+
+    async def _shows_no_history(self, wanted: Wanted, there: Sequence[Listed]) -> bool:
+        """Return True if the store will not list the versions of a file. It has listed `there`.
+
+        Some stores keep no versions of folders. MinIO does not list `a/b` if it has a file `a`.
+        """
+        key = wanted.key
+        if key.endswith("/"):
+            if not there:
+                return not await self._is_there(wanted)
+            return [each.id for each in there] == [NULL]
+        if there:
+            return False
+        head = await self._target.head(key)
+        has_any = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"
+        # Another sender may have stored the first version since the listing.
+        return has_any and not await self._list_versions(key)
+
+    async def _add_version(self, original: Original) -> bool:
+        """Put a version on top of those there. Return False if it is gone here."""
+        loaded = await self.originals.load(original)
+        if loaded.version.deleted or _label(loaded) != _label(original):
+            return False
+        answer = await self._put(loaded, {})
+        version_id = answer.headers.get(b"x-amz-version-id", b"").decode("latin-1")
+        self._remember(loaded.key, version_id, (label_of(loaded), loaded.sender))
+        return True
+
+    async def _list_versions(self, key: str) -> list[Listed]:
+        """Return the versions of a file there, the oldest first."""
+        found: list[Listed] = []
+        has_more = True
+        # Some stores do not encode the names here, and XML lacks most control characters.
+        spellings = (key, re.sub(r"[\0-\x08\x0b\x0c\x0e-\x1f]", "\ufffd", key))
+        while has_more:
+            after = (key, found[-1].id) if found else ("", "")
+            page, has_more = await self._target.list_page(key, after, with_versions=True)
+            own = [each._replace(key=key) for each in page if each.key in spellings]
+            found += own
+            has_more = has_more and len(own) == len(page)
+            if len(found) > VERSIONS_MAX:
+                raise DeliveryFailed(f"The copy has more than {VERSIONS_MAX} versions.")
+        # Some stores list the delete markers apart from the other versions.
+        found.reverse()
+        return sorted(found, key=lambda each: (each.is_latest, each.modified))
+
+    async def _describe(self, listed: Listed) -> tuple[str, Copy]:
+        """Return the label of a version there, and all that is known of it."""
+        if listed.is_marker:
+            return MARKER, describe_listed(listed, ("", ""), "")
+        label = self.labels.get((listed.key, listed.id))
+        if label is None:
+            head = await self._target.ask("HEAD", listed.key, {"versionId": listed.id})
+            label = (FOREIGN, "") if label_in(head) == MARKER else (label_in(head), sender_in(head))
+            self._remember(listed.key, listed.id, label)
+        return label[0], describe_listed(listed, label, self.originals.sender)
+
+    def _remember(self, key: str, version_id: str, label: tuple[str, str]) -> None:
+        if version_id and version_id != NULL:  # The version `null` can be replaced.
+            if len(self.labels) >= LABELS_MAX:
+                del self.labels[next(iter(self.labels))]
+            self.labels[key, version_id] = label
+
+    async def _match_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:
+        """Give a copy the tags of its original. Return how it differed."""
+        note = next((note for note in original.version.notes if note.name == TAGS), None)
+        # A label names the version, so such a copy has got the first tags with its content.
+        is_first = bool(query) and (note is None or not note.stamp)
+        if self.task == "audit" or (self.task == "follow" and is_first):
+            return None
+        tags, writes = tags_of(original.version), not self._is_trial
+        found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
+        if found == "lacking" and self.task != "follow":
+            return Mismatch(
+                "partial", reason="That store has no such tags, or the key may not use them."
+            )
+        if found == "different":
+            return Mismatch("different", reason="It has other tags.", is_due=True)
+        return None
+
+
+def _current_of(states: Sequence[Original]) -> Original | None:
+    """Return the current version of a file, or None."""
+    live = [state for state in states if not state.version.deleted]
+    return live[-1] if live and not is_delete_marker(live[-1].version) else None
+
+
+def _known_of(states: Sequence[Original], current: Original | None) -> Known:
+    """Return what all records of a file prove about the copy of its current version."""
+    known = max((s.known for s in states), key=lambda each: each.stamp or 0, default=NO_RECORD)
+    return known._replace(etag=None if current is None else current.version.etag)
+
+
+def _label(original: Original) -> str:
+    return MARKER if is_delete_marker(original.version) else label_of(original)
+
+
+def _summary(original: Original | None) -> object:
+    return original and (label_of(original), tags_of(original.version))

@@ -1,0 +1,310 @@
+"""The work of one request for a restore: what becomes of each file, and what is said of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import aclosing
+from typing import Literal
+
+import attrs
+import msgspec
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+
+from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
+from dynamo.features.access.rights import RequestAccess, access_of, stored_rights
+from dynamo.features.access.rules.bucket_rules import ACL
+from dynamo.features.encryption.service import key_kind, require_allowed
+from dynamo.features.lifecycle.rules import expiry_of
+from dynamo.features.restore.contents import (
+    check_content,
+    is_encrypted_anew,
+    pasts_of_files,
+    upload_again,
+)
+from dynamo.features.restore.notes import Remark, RestoredNotes
+from dynamo.features.restore.rules import FilePast, Finding, Keeping
+from dynamo.features.tags.rules import TAGS
+from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
+from dynamo.features.versioning.rules.history import RESTORED, origin_of, written_ms
+from dynamo.http.request import Request
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.metadata import KEY_META
+from dynamo.kernel.model.formats.parts import PARTS_META
+from dynamo.kernel.model.formats.versions import is_delete_marker
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
+from dynamo.kernel.model.record import Version
+from dynamo.rest.object_response import timestamp
+from dynamo.rest.parameters import Moment
+
+LOOKED_MAX = 1000
+CHANGED_MAX = 200
+BYTES_MAX = 256 * 1024 * 1024
+"""A request ends when it has looked at or changed so many files, or restored so many bytes."""
+
+AT_ONCE = 8
+
+Outcome = Literal["restored", "deleted", "unchanged", "newer", "failed"]
+
+_GAPS: dict[Finding, str] = {
+    "not_kept": "The file did exist then, but that version is not kept any more.",
+    "maybe_not_kept": "No version of that time is kept, and nobody can tell if the file existed.",
+}
+_NO_CONTENT = "The file is deleted, and none of its versions is kept any more."
+
+
+class RestoredFile(msgspec.Struct):
+    """The outcome of a restore for one file."""
+
+    key: str
+    outcome: Outcome
+    """`newer`: the file did not exist at that time, and stays. `failed`: it stays as it is."""
+
+    changed: Moment | UnsetType = UNSET
+    """The last change before the restore."""
+
+    source: str | UnsetType = msgspec.field(default=UNSET, name="from")
+    """The id of the version that is restored."""
+
+    id: str | UnsetType = UNSET
+    """The id of the new version."""
+
+    code: str | UnsetType = UNSET
+    """Why the file does not come back: `not_kept`, `maybe_not_kept`, or the code of an error."""
+
+    detail: str | UnsetType = UNSET
+    remarks: list[Remark] = []
+
+
+@attrs.define(eq=False, kw_only=True)
+class RestoreWork:
+    """Restores a file, or the next files of a folder."""
+
+    coordinator: Coordinator
+    request: Request
+    bucket: Bucket
+    keeping: Keeping
+    moment: tuple[int, int] | None
+    """The result of `read_moment`. Without it, deleted files come back."""
+
+    deletes_newer: bool
+    is_dry_run: bool
+
+    @property
+    def as_of_ms(self) -> int | None:
+        return None if self.moment is None else self.moment[1]
+
+    async def restore_version(self, key: str, version_id: str) -> RestoredFile:
+        """Make a version the current one."""
+        told = RestoredFile(key, "restored", source=version_id)
+        await self._write_again(told, version_id)
+        return told
+
+    async def restore_file(self, key: str) -> RestoredFile:
+        """Restore one file. Raise `NoSuchVersion` if there is nothing to bring back."""
+        async with aclosing(
+            pasts_of_files(self.coordinator, self.bucket.name, key, "", self.as_of_ms)
+        ) as pasts:
+            past = await anext(pasts, None)
+        if past is None or past.newest.key != key:
+            raise NoSuchFile(self.bucket.name, key)
+        told = self._plan(past)
+        if told.detail is not UNSET:
+            raise NoSuchVersion(told.detail)
+        if past.find(self.keeping) == "absent" and not self.deletes_newer:
+            when = "before it was deleted" if self.moment is None else "at that time"
+            raise NoSuchVersion(f"The file did not exist {when}.")
+        await self._carry_out(past, told)
+        return told
+
+    async def restore_folder(
+        self, prefix: str, start_after: str
+    ) -> tuple[list[RestoredFile], str | None]:
+        """Restore the next files of a folder. Return what became of each, and where to go on."""
+        planned, following = await self._plan_next(prefix, start_after)
+        if not start_after:
+            self._require_bucket_then([past for past, _ in planned])
+        waiting = iter(planned)
+
+        async def work() -> None:
+            for past, told in waiting:
+                try:
+                    await self._carry_out(past, told)
+                except DynamoError as error:
+                    told.outcome, told.code, told.detail = "failed", error.code, str(error)
+                    told.source, told.remarks = UNSET, []
+
+        workers = [Deferred.fromCoroutine(work()) for _ in range(AT_ONCE)]
+        try:
+            await gatherResults(workers, consumeErrors=True)
+        except FirstError as error:
+            error.subFailure.raiseException()
+        return [told for _, told in planned], following
+
+    async def _plan_next(
+        self, prefix: str, after: str
+    ) -> tuple[list[tuple[FilePast, RestoredFile]], str | None]:
+        planned, changed, size = list[tuple[FilePast, RestoredFile]](), 0, 0
+        every = pasts_of_files(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
+        async with aclosing(every):
+            async for past in every:
+                if len(planned) >= LOOKED_MAX or changed >= CHANGED_MAX or size >= BYTES_MAX:
+                    return planned, planned[-1][1].key
+                planned.append((past, told := self._plan(past)))
+                if not self.is_dry_run and told.outcome in ("restored", "deleted"):
+                    changed += 1
+                    size += 0 if past.content is None else past.content.version.size
+        return planned, None
+
+    def _require_bucket_then(self, pasts: list[FilePast]) -> None:
+        """Refuse a moment before the bucket was made, unless a mirror has brought older files."""
+        made_ms = self.bucket.created_ms
+        known = (each for past in pasts for each in (past.wanted, past.newest) if each is not None)
+        is_early = self.as_of_ms is not None and self.as_of_ms < made_ms
+        if is_early and all(written_ms(each) >= made_ms for each in known):
+            raise BadRequest(
+                "bad_body",
+                f"The bucket was made at {timestamp(made_ms)}, so it had no files at "
+                f"{timestamp(self.as_of_ms or 0)}. Name a later time.",
+            )
+
+    def _plan(self, past: FilePast) -> RestoredFile:
+        """Return what is to become of a file."""
+        finding, newest, content = past.find(self.keeping), past.newest, past.content
+        told = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
+        if finding in _GAPS and self.moment is None:
+            told.code, told.detail = "not_kept", _NO_CONTENT
+        elif finding in _GAPS:
+            told.outcome, told.code, told.detail = "failed", finding, _GAPS[finding]
+            if content is not None:
+                told.detail += f" An older one is, with the id {content.id}."
+        elif finding == "absent" or content is None:
+            if not newest.is_delete_marker:
+                told.outcome = "deleted" if self.deletes_newer else "newer"
+        else:
+            told.remarks = [*self._remark_on_time(content, finding)]
+            if not past.is_as_wanted:
+                told.outcome, told.source = "restored", content.id
+        return told
+
+    def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
+        """Yield the reasons why a version may not be the file as it was at the moment."""
+        if finding == "maybe_older":
+            why = "A later version is not kept any more, and may have been the one to restore."
+            yield Remark("maybe_older", why)
+        if self.moment is None:
+            return
+        first_ms, last_ms = self.moment
+        if written_ms(content) > first_ms:
+            yield Remark("same_second", "This version was written within the second that is named.")
+        for note in content.version.notes:
+            if note.name in (TAGS, ACL) and wall_ms_of(note.stamp) > last_ms:
+                what = "tags have" if note.name == TAGS else "ACL has"
+                why = f"The {what} changed since, and the earlier state is not kept."
+                yield Remark("changed_since", why)
+
+    async def _carry_out(self, past: FilePast, told: RestoredFile) -> None:
+        if told.outcome not in ("restored", "deleted"):
+            return
+        access, name, key = access_of(self.request), self.bucket.name, told.key
+        is_delete = told.outcome == "deleted"
+        await require_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
+        if self.is_dry_run:
+            if not is_delete and past.content is not None:
+                self._choose_notes(self.bucket, told, past.content.version)
+            return
+        now = await self.coordinator.get(name, key, options=STRICT)
+        if now.version_id != past.newest.id:
+            if not _is_done(past, now):
+                raise NotReady("Somebody has changed the file during the restore, so it stays.")
+            told.outcome, told.source = "unchanged", UNSET
+        elif told.source is not UNSET:
+            await self._write_again(told, told.source)
+        else:
+            require_versioning(now.bucket)
+            client_left, guard = self.request.has_client_left, access.guard_of(name, key)
+            await self.coordinator.delete(
+                name, key, options=STRICT, condition=guard, client_left=client_left
+            )
+
+    async def _write_again(self, told: RestoredFile, version_id: str) -> None:
+        access, name, key = access_of(self.request), self.bucket.name, told.key
+        found = await self.coordinator.get(name, key, options=STRICT, version_id=version_id)
+        version = next(iter(found.record.siblings()), None)
+        if version is None:
+            access.require("GetObjectVersion", name, key)
+            raise NoSuchVersion(f"The file has no version {version_id!r}, or no longer.")
+        notes = self._choose_notes(found.bucket, told, version)
+        require_versioning(found.bucket)
+        if not self.is_dry_run:
+            await self._check_content(told, found, version)
+            upload = upload_again(self.coordinator, found, version, notes)
+            client_left, guard = self.request.has_client_left, access.guard_of(name, key)
+            written = await self.coordinator.put(
+                name, key, upload, options=STRICT, condition=guard, client_left=client_left
+            )
+            told.id = written.version_id
+
+    async def _check_content(self, told: RestoredFile, found: ReadResult, old: Version) -> None:
+        """Keep a damaged version from taking the place of a file that can be read."""
+        try:
+            if old.chunks and not await check_content(self.coordinator, found, old):
+                why = "Only the beginning of this large file was checked for damage."
+                told.remarks.append(Remark("unchecked", why))
+        except StorageFault:
+            raise NoSuchVersion(
+                "No node that is up has all of this version intact, so the file stays as it is. "
+                "`dynamo status` names nodes that are away, and damaged files."
+            ) from None
+
+    def _choose_notes(self, bucket: Bucket, told: RestoredFile, old: Version) -> dict[str, str]:
+        """Return the notes of the new version, if the client may restore. Add the remarks."""
+        access, keeping = access_of(self.request), self.keeping
+        access.require("GetObjectVersion", bucket.name, told.key, stored_rights(old))
+        if is_delete_marker(old):
+            raise NoSuchVersion("This version only says that the file was deleted. Take another.")
+        if key_kind(old) == "customer":
+            require_allowed(bucket, old.meta[KEY_META].encode())
+        chosen = RestoredNotes(access, bucket, told.key, old)
+        chosen.choose(keeping.now_ms)
+        told.remarks += chosen.remarks
+        if PARTS_META in old.meta and is_encrypted_anew(bucket, old):
+            why = "The bucket encrypts files by now, so this one has lost its division into parts."
+            told.remarks.append(Remark("no_parts", why))
+        new = msgspec.structs.replace(old, stamp=keeping.now_ms << LOGICAL_BITS)
+        expiry = expiry_of(keeping.rules, told.key, new, keeping.day_ms)
+        if expiry is not None and expiry[0] <= keeping.now_ms:
+            why = f"The lifecycle rule {expiry[1]!r} will delete the file again. Switch it off."
+            told.remarks.append(Remark("expires", why))
+        return chosen.notes
+
+
+def _is_done(past: FilePast, now: ReadResult) -> bool:
+    """Return True if another request has done with a file what this one was about to do."""
+    current = next((v for v in now.record.siblings() if not is_delete_marker(v)), None)
+    if current is None or past.content is None:
+        return current is None and past.content is None
+    return current.meta.get(RESTORED) == origin_of(past.content.id, past.content.version)
+
+
+async def require_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:
+    """Raise `AccessDenied` unless the client may replace or delete a file."""
+    await access.look_at_file(bucket, key)
+    access.require(action, bucket, key)
+
+
+def require_versioning(bucket: Bucket) -> None:
+    """Refuse a restore unless each write makes a new version. Otherwise it would replace one."""
+    state = versioning_of(bucket.properties)
+    if state != "Enabled":
+        raise BadRequest(
+            "no_versioning",
+            "Versioning is paused, so a restore could destroy the present version. Switch it on in "
+            "the bucket's settings, or with `dynamo bucket set BUCKET --versioning on`."
+            if state
+            else "This bucket has no versioning. What was replaced or deleted is not kept in it, "
+            "so only a backup or a mirror can have it. For later changes, use "
+            "`dynamo bucket set BUCKET --versioning on`.",
+        )

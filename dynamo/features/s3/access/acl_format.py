@@ -1,0 +1,149 @@
+"""Reads and writes access control lists in the forms that S3 clients use: XML and headers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from xml.etree import ElementTree
+
+from dynamo.features.access.rules.acl import (
+    ALL_KEYS,
+    EVERYBODY,
+    GRANTS_MAX,
+    GROUPS,
+    LOG_DELIVERY,
+    Acl,
+    Grant,
+    canned_acl,
+)
+from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
+from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_parts
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.http.errors import Answer
+
+CANNED = "x-amz-acl"
+GRANTS: dict[str, Permission] = {
+    f"x-amz-grant-{name.lower().replace('_', '-')}": name for name in PERMISSIONS
+}
+"""The headers that grant permissions, and what each grants."""
+
+_URIS = {
+    EVERYBODY: "http://acs.amazonaws.com/groups/global/AllUsers",
+    ALL_KEYS: "http://acs.amazonaws.com/groups/global/AuthenticatedUsers",
+    LOG_DELIVERY: "http://acs.amazonaws.com/groups/s3/LogDelivery",
+}
+_GROUPS = {uri: group for group, uri in _URIS.items()}
+_SCHEMA = "http://www.w3.org/2001/XMLSchema-instance"
+
+
+def acl_answer(acl: Acl, users: Users) -> Answer:
+    """Return the response that shows an ACL. Groups come before users."""
+    grants = "".join(
+        element(
+            "Grant", None, _grantee(grant.grantee, users), element("Permission", grant.permission)
+        )
+        for grant in sorted(acl.grants, key=lambda grant: grant.grantee not in GROUPS)
+    )
+    owner = element("Owner", None, user_parts(users, acl.owner))
+    return xml_answer(
+        "AccessControlPolicy", (owner, f"<AccessControlList>{grants}</AccessControlList>")
+    )
+
+
+def _grantee(name: str, users: Users) -> str:
+    if name in GROUPS:
+        kind, content = "Group", element("URI", _URIS[name])
+    else:
+        kind, content = "CanonicalUser", user_parts(users, name)
+    return f'<Grantee xmlns:xsi="{_SCHEMA}" xsi:type="{kind}">{content}</Grantee>'
+
+
+def has_acl_headers(call: S3Call) -> bool:
+    """Return True if the headers of a request ask for an ACL."""
+    return call.has_headers((b"x-amz-acl", b"x-amz-grant-"))
+
+
+def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:
+    """Return the ACL that the headers of a request ask for, or None if they ask for none."""
+    canned = call.header(CANNED)
+    named = [(call.header(name), permission) for name, permission in GRANTS.items()]
+    grants = [(text, permission) for text, permission in named if text is not None]
+    if canned is not None and grants:
+        raise S3Error(
+            400, "InvalidRequest", "Send either x-amz-acl or the x-amz-grant-* headers, not both."
+        )
+    if canned is not None:
+        acl = canned_acl(canned, owner, bucket_owner)
+        if acl is None:
+            raise S3Error(400, "InvalidArgument", f"There is no canned ACL {canned!r}.")
+        return acl
+    if not grants:
+        return None
+    return _checked(
+        owner,
+        [
+            Grant(_header_grantee(each, users), permission)
+            for text, permission in grants
+            for each in text.split(",")
+        ],
+    )
+
+
+def _header_grantee(text: str, users: Users) -> str:
+    # No regular expression, because one that allows spaces everywhere can take hours for them.
+    kind, _, quoted = text.partition("=")
+    kind, value = kind.strip().lower(), quoted.strip().removeprefix('"').removesuffix('"')
+    if kind not in ("id", "uri", "emailaddress") or '"' in value:
+        raise S3Error(
+            400, "InvalidArgument", 'A grantee must be id="…", uri="…" or emailAddress="…".'
+        )
+    if kind == "uri":
+        return _group(value)
+    return find_user(users, value) if kind == "id" else find_by_email(users, value)
+
+
+def acl_of_body(data: bytes, owner: str, users: Users) -> Acl:
+    """Return the ACL that a request has as XML. Raise `S3Error` if it is not valid."""
+    root = parse(data, "AccessControlPolicy", error="MalformedACLError")
+    listed, named = root.find("AccessControlList"), root.find("Owner")
+    if listed is None or named is None:
+        raise _malformed("The ACL needs an Owner and an AccessControlList.")
+    if find_user(users, child_text(named, "ID") or "") != owner:
+        raise S3Error(403, "AccessDenied", "An ACL cannot change the owner.")
+    require_only(listed, repeated=("Grant",), error="MalformedACLError")
+    grants = []
+    for grant in listed:
+        grantee, permission = grant.find("Grantee"), child_text(grant, "Permission")
+        if grantee is None or permission not in PERMISSIONS:
+            raise _malformed("Each Grant needs a Grantee and a valid Permission.")
+        grants.append(Grant(_xml_grantee(grantee, users), permission))
+    return _checked(owner, grants)
+
+
+def _xml_grantee(grantee: ElementTree.Element, users: Users) -> str:
+    for name, find in (("ID", find_user), ("EmailAddress", find_by_email)):
+        text = child_text(grantee, name)
+        if text is not None:
+            return find(users, text)
+    uri = child_text(grantee, "URI")
+    if uri is None:
+        raise _malformed("A Grantee needs an ID, a URI or an EmailAddress.")
+    return _group(uri)
+
+
+def _group(uri: str) -> str:
+    if uri not in _GROUPS:
+        raise S3Error(400, "InvalidArgument", f"There is no group {uri!r}.")
+    return _GROUPS[uri]
+
+
+def _checked(owner: str, grants: Iterable[Grant]) -> Acl:
+    found = tuple(dict.fromkeys(grants))
+    if len(found) > GRANTS_MAX:
+        raise _malformed(f"An ACL has at most {GRANTS_MAX} grants.")
+    return Acl(owner, found)
+
+
+def _malformed(detail: str) -> S3Error:
+    return S3Error(400, "MalformedACLError", detail)

@@ -1,0 +1,168 @@
+"""Access control lists of buckets and objects: reading, replacing, and those of new objects.
+
+The ACL of an object is stored with each version, unless the bucket's owner alone has access.
+"""
+
+from __future__ import annotations
+
+from dynamo.features.access.rights import StoredRights, stored_rights
+from dynamo.features.access.rules.acl import Acl, encode_acl, private_acl
+from dynamo.features.access.rules.bucket_rules import (
+    ACL,
+    OWNERSHIP,
+    BucketRules,
+    rules_of,
+    rules_with,
+)
+from dynamo.features.s3.access.acl_format import (
+    CANNED,
+    acl_answer,
+    acl_of_body,
+    acl_of_headers,
+    has_acl_headers,
+)
+from dynamo.features.s3.access.policies import check_ownership, refuse_grants
+from dynamo.features.s3.bucket_configuration import change_configuration
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import S3Store, version_headers
+from dynamo.features.s3.stored_objects import change_stored, find_allowed
+from dynamo.features.s3.uploads import read_document
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+
+_BODY_BYTES_MAX = 64 * 1024
+_OWNERS_ONLY = "bucket-owner-full-control"
+"""The ACL that a request may ask for even if ACLs do not count."""
+
+
+async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
+    """Return the ACL of a bucket."""
+    call.access.require("GetBucketAcl", call.bucket)
+    bucket = call.known_bucket
+    rules = rules_of(bucket)
+    acl = rules.acl if rules.has_acls else private_acl(bucket.properties.owner)
+    return acl_answer(acl, store.users)
+
+
+async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
+    """Replace the ACL of a bucket."""
+    call.access.require("PutBucketAcl", call.bucket)
+    owner = call.known_bucket.properties.owner
+    await change_bucket_acl(store, call, await _requested(store, call, owner, owner))
+    return Answer(200, [])
+
+
+async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
+    """Give the bucket of a call this ACL, if the client and the bucket's settings allow it."""
+    call.access.require("PutBucketAcl", call.bucket)
+
+    def edit(properties: BucketProperties) -> dict[str, str]:
+        rules = rules_with(call.bucket, properties)
+        _require_acls(rules, call, acl)
+        _require_no_block(rules, acl)
+        return {ACL: "" if acl.is_private else encode_acl(acl)}
+
+    await change_configuration(store, call, edit)
+
+
+def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[str, str]:
+    """Return the documents that the headers of a new bucket ask for, by name."""
+    found = {}
+    ownership = call.header("x-amz-object-ownership")
+    if ownership is not None:
+        found[OWNERSHIP] = check_ownership(ownership, "InvalidArgument")
+    acl = acl_of_headers(call, owner, owner, store.users)
+    if acl is not None and not acl.is_private:
+        refuse_grants(ownership == "BucketOwnerEnforced")
+        found[ACL] = encode_acl(acl)
+    return found
+
+
+async def _requested(store: S3Store, call: S3Call, owner: str, bucket_owner: str) -> Acl:
+    """Return the ACL that a request sets, from its headers or its body."""
+    data = await read_document(store, call, _BODY_BYTES_MAX)
+    if not has_acl_headers(call):
+        return acl_of_body(data, owner, store.users)
+    if data:
+        raise S3Error(400, "UnexpectedContent", "Send the ACL in headers or in the body, not both.")
+    acl = acl_of_headers(call, owner, bucket_owner, store.users)
+    assert acl is not None
+    return acl
+
+
+def _require_acls(rules: BucketRules, call: S3Call, acl: Acl) -> None:
+    """Refuse an ACL in a bucket where ACLs do not count.
+
+    Only an ACL is allowed that gives everything to the bucket's owner and nothing to others.
+    """
+    canned = call.header(CANNED)
+    if not rules.has_acls and not (acl.is_private if canned is None else canned == _OWNERS_ONLY):
+        raise S3Error(
+            400,
+            "AccessControlListNotSupported",
+            "ACLs do not count in this bucket, because it has BucketOwnerEnforced.",
+        )
+
+
+def _require_no_block(rules: BucketRules, acl: Acl) -> None:
+    if acl.is_public and rules.block.block_public_acls:
+        raise S3Error(403, "AccessDenied", "The bucket's public access block refuses public ACLs.")
+
+
+async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
+    """Return the ACL of an object."""
+    found, version = await find_allowed(store, call)
+    rights, rules = stored_rights(version), rules_of(found.bucket)
+    acl = None if rights is None or not rules.has_acls else rights.acl
+    answer = acl_answer(acl or private_acl(found.bucket.properties.owner), store.users)
+    answer.headers.extend(version_headers(found.version_id))
+    return answer
+
+
+async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
+    """Replace the ACL of an object. Its owner stays."""
+    found, version = await find_allowed(store, call)
+    rules, bucket_owner = rules_of(found.bucket), found.bucket.properties.owner
+    rights = stored_rights(version)
+    owner = bucket_owner if rights is None or rights.acl is None else rights.acl.owner
+    acl = await _requested(store, call, owner, bucket_owner)
+    _require_acls(rules, call, acl)
+    _require_no_block(rules, acl)
+    text = _encoded(acl, bucket_owner) if rules.has_acls else ""
+    version_id = await change_stored(store, call, found, lambda _: {ACL: text})
+    return Answer(200, version_headers(version_id))
+
+
+def acl_note(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
+    """Return the note with the ACL of an object that is uploaded into a bucket.
+
+    There is none if the object belongs to the owner of the bucket alone.
+    """
+    owner = call.access.owner_of_upload(call.bucket, call.key)
+    if owner is None and not has_acl_headers(call):
+        return {}
+    rules, bucket_owner = rules_of(bucket), bucket.properties.owner
+    if call.header(CANNED) == _OWNERS_ONLY and rules.ownership == "BucketOwnerPreferred":
+        owner = None
+    acl = acl_of_headers(call, owner or bucket_owner, bucket_owner, store.users)
+    if acl is None:
+        acl = private_acl(owner or bucket_owner)
+    _require_acls(rules, call, acl)
+    _require_no_block(rules, acl)
+    if any(grant.grantee not in (acl.owner, bucket_owner) for grant in acl.grants):
+        require_on_upload(call, "PutObjectAcl")
+    text = _encoded(acl, bucket_owner) if rules.has_acls else ""
+    return {ACL: text} if text else {}
+
+
+def require_on_upload(call: S3Call, action: str) -> None:
+    """Raise `AccessDenied` unless the client may do `action` with an object that it uploads now."""
+    access = call.access
+    is_own = access.owner_of_upload(call.bucket, call.key) is not None
+    access.require(action, call.bucket, call.key, StoredRights(None, {}, is_own))
+
+
+def _encoded(acl: Acl, bucket_owner: str) -> str:
+    """Return the text to store, "" if the bucket's owner alone has access."""
+    return "" if acl.is_private and acl.owner == bucket_owner else encode_acl(acl)

@@ -1,0 +1,179 @@
+"""Access by web pages of other sites: the rules of a bucket, and what browsers ask first.
+
+A browser shows a response to a page only if the headers allow it. Before a request that could
+change something, it asks with an OPTIONS request (preflight).
+"""
+
+from __future__ import annotations
+
+from xml.etree import ElementTree
+
+from dynamo.errors import NoSuchBucket
+from dynamo.features.access.rules.cors import (
+    CORS,
+    METHODS,
+    RULES_MAX,
+    CorsRule,
+    decode_rules,
+    encode_rules,
+    find_rule,
+)
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.http.browser_guard import is_from_other_site
+from dynamo.http.errors import Answer
+from dynamo.http.request_head import FIELDS_MAX
+
+ID_MAX = 255
+_BODY_BYTES_MAX = 64 * 1024
+
+
+async def preflight(store: S3Store, call: S3Call) -> Answer:
+    """Tell a browser if a page of another site may send a request."""
+    origin, method = call.header("origin"), call.header("access-control-request-method")
+    if origin is None:
+        raise _incomplete("The Origin header is missing.")
+    if method is None:
+        raise _incomplete("The Access-Control-Request-Method header is missing.")
+    asked = call.header("access-control-request-headers") or ""
+    headers = [name.strip() for name in asked.split(",") if name.strip()]
+    if len(headers) > FIELDS_MAX:
+        # To compare thousands of names with the patterns of the rules would take seconds.
+        raise _forbidden(f"A request has at most {FIELDS_MAX} headers.")
+    rules = await _rules(store, call)
+    if not rules:
+        raise _forbidden("CORS is not enabled for this bucket.")
+    rule = find_rule(rules, origin, method, headers)
+    if rule is None:
+        raise _forbidden("No CORS rule of this bucket allows this origin, method and headers.")
+    allowed = _encoded(rule, origin)
+    if headers:
+        allowed.append((b"Access-Control-Allow-Headers", ", ".join(headers).lower().encode()))
+    return Answer(200, allowed)
+
+
+async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
+    """Let the browser show the response to the page that asks, if a rule of the bucket allows it.
+
+    If everybody may do everything (`is_open`), refuse changes by other pages. They could reach a
+    node that only the visitor's machine can reach.
+    """
+    request, is_allowed = call.request, False
+    origin = call.header("origin")
+    if origin is not None and call.bucket:
+        rules = await _rules(store, call)
+        rule = find_rule(rules, origin, call.method)
+        is_allowed = rule is not None
+        if method := call.header("access-control-request-method"):
+            # AWS answers for this method also outside a preflight. No page can send the header.
+            rule = find_rule(rules, origin, method)
+        if rule is not None:
+            request.more_headers += tuple(_encoded(rule, origin))
+    is_change = call.method not in ("GET", "HEAD")
+    if is_open and not is_allowed and is_change and is_from_other_site(request.head.fields):
+        raise S3Error(
+            403, "AccessDenied", "A web page of another site may only do what a CORS rule allows."
+        )
+
+
+async def get(store: S3Store, call: S3Call) -> Answer:
+    """Return the rules of a bucket."""
+    rules = decode_rules(await read_configuration(store, call, CORS))
+    if not rules:
+        raise S3Error(404, "NoSuchCORSConfiguration", "The bucket has no CORS rules.")
+    return xml_answer("CORSConfiguration", (_rule_xml(rule) for rule in rules))
+
+
+async def put(store: S3Store, call: S3Call) -> Answer:
+    """Replace the rules of a bucket."""
+    root = parse(await read_document(store, call, _BODY_BYTES_MAX), "CORSConfiguration")
+    require_only(root, repeated=("CORSRule",))
+    rules = [_read_rule(each) for each in root]
+    if not 0 < len(rules) <= RULES_MAX:
+        raise _malformed(f"A bucket has 1 to {RULES_MAX} CORS rules.")
+    await change_configuration(store, call, {CORS: encode_rules(rules)})
+    return Answer(200, [])
+
+
+async def delete(store: S3Store, call: S3Call) -> Answer:
+    """Delete the rules of a bucket."""
+    await change_configuration(store, call, {CORS: ""})
+    return Answer(204, [])
+
+
+async def _rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
+    if not call.bucket:
+        return ()
+    try:
+        bucket = await store.coordinator.find_bucket(call.bucket)
+    except NoSuchBucket:
+        return ()
+    return decode_rules(bucket.properties.document(CORS))
+
+
+def _read_rule(rule: ElementTree.Element) -> CorsRule:
+    known = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
+    others = {child.tag for child in rule} - known - {"MaxAgeSeconds"}
+    if others:
+        raise _malformed(f"A CORSRule has no element {min(others)}.")
+    texts = {name: tuple(each.text or "" for each in rule.findall(name)) for name in known}
+    if not texts["AllowedOrigin"] or not texts["AllowedMethod"]:
+        raise _malformed("A CORSRule needs an AllowedOrigin and an AllowedMethod.")
+    for method in texts["AllowedMethod"]:
+        if method not in METHODS:
+            raise S3Error(
+                400, "InvalidRequest", f"Found unsupported HTTP method in CORS config: {method!r}."
+            )
+    for name in ("AllowedOrigin", "AllowedHeader"):
+        for pattern in texts[name]:
+            if pattern.count("*") > 1:
+                raise S3Error(400, "InvalidRequest", f"{name} {pattern!r} has more than one *.")
+    if any("*" in name for name in texts["ExposeHeader"]):
+        raise S3Error(400, "InvalidRequest", "ExposeHeader cannot contain a *.")
+    if len("".join(texts["ID"])) > ID_MAX:
+        raise S3Error(400, "InvalidRequest", f"The ID of a rule has at most {ID_MAX} characters.")
+    age = child_text(rule, "MaxAgeSeconds")
+    if age is not None and not (age.isascii() and age.isdigit() and len(age) < 10):
+        raise _malformed("MaxAgeSeconds must be a number.")
+    return CorsRule(
+        origins=texts["AllowedOrigin"],
+        methods=texts["AllowedMethod"],
+        headers=texts["AllowedHeader"],
+        exposed=texts["ExposeHeader"],
+        max_age_s=None if age is None else int(age),
+        id="".join(texts["ID"]),
+    )
+
+
+def _rule_xml(rule: CorsRule) -> str:
+    parts = [element("ID", rule.id)] if rule.id else []
+    for name, values in (
+        ("AllowedMethod", rule.methods),
+        ("AllowedOrigin", rule.origins),
+        ("AllowedHeader", rule.headers),
+        ("ExposeHeader", rule.exposed),
+    ):
+        parts += [element(name, value) for value in values]
+    if rule.max_age_s is not None:
+        parts.append(element("MaxAgeSeconds", rule.max_age_s))
+    return element("CORSRule", None, *parts)
+
+
+def _encoded(rule: CorsRule, origin: str) -> list[tuple[bytes, bytes]]:
+    return [(name.encode(), value.encode()) for name, value in rule.response_headers(origin)]
+
+
+def _incomplete(detail: str) -> S3Error:
+    return S3Error(400, "BadRequest", f"Insufficient information. {detail}")
+
+
+def _forbidden(detail: str) -> S3Error:
+    return S3Error(403, "AccessForbidden", f"CORSResponse: {detail}")
+
+
+def _malformed(detail: str) -> S3Error:
+    return S3Error(400, "MalformedXML", detail)

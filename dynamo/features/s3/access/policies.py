@@ -1,0 +1,178 @@
+"""The settings of a bucket that concern access: its policy, public access block and ownership."""
+
+from __future__ import annotations
+
+from typing import get_args
+
+import msgspec
+
+from dynamo.features.access.rules.acl import Ownership
+from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_policy
+from dynamo.features.access.rules.bucket_rules import (
+    BLOCK,
+    OWNERSHIP,
+    POLICY,
+    PublicAccessBlock,
+    rules_of,
+    rules_with,
+)
+from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.text.text import BadText, decode_text
+
+_BODY_BYTES_MAX = 64 * 1024
+_OPTIONS = {
+    "BlockPublicAcls": "block_public_acls",
+    "IgnorePublicAcls": "ignore_public_acls",
+    "BlockPublicPolicy": "block_public_policy",
+    "RestrictPublicBuckets": "restrict_public_buckets",
+}
+"""Elements of a public access block, and the fields that store them."""
+
+
+async def get_policy(store: S3Store, call: S3Call) -> Answer:
+    """Return the policy of a bucket as it was sent."""
+    text = await read_configuration(store, call, POLICY)
+    if not text:
+        raise S3Error(404, "NoSuchBucketPolicy", "The bucket has no policy.")
+    return Answer(200, [(b"Content-Type", b"application/json")], text.encode())
+
+
+async def put_policy(store: S3Store, call: S3Call) -> Answer:
+    """Replace the policy of a bucket. A policy that is not fully understood is refused."""
+    call.access.require("PutBucketPolicy", call.bucket)
+    try:
+        text = decode_text(await read_document(store, call, _BODY_BYTES_MAX))
+    except BadText as error:
+        raise S3Error(400, "MalformedPolicy", f"The policy {error}.") from None
+    if (size := len(text.encode())) > POLICY_BYTES_MAX:
+        raise S3Error(
+            400, "MalformedPolicy", f"A policy has at most {POLICY_BYTES_MAX} bytes, not {size}."
+        )
+    policy = parse_policy(text, call.bucket)
+    if any(each.effect == "allow" and each.principals.is_negated for each in policy.statements):
+        raise S3Error(
+            400,
+            "MalformedPolicy",
+            "NotPrincipal needs the Effect Deny. With Allow it would let in everybody else, also "
+            "clients without a key.",
+        )
+    unknown = sorted(policy.key_ids - store.users.keys())
+    if unknown:
+        raise S3Error(
+            400, "MalformedPolicy", f"Invalid principal in policy: there is no user {unknown[0]!r}."
+        )
+
+    def edit(properties: BucketProperties) -> dict[str, str]:
+        if policy.is_public and rules_with(call.bucket, properties).block.block_public_policy:
+            raise S3Error(
+                403, "AccessDenied", "The bucket's public access block refuses public policies."
+            )
+        return {POLICY: text}
+
+    await change_configuration(store, call, edit)
+    return Answer(204, [])
+
+
+async def delete_policy(store: S3Store, call: S3Call) -> Answer:
+    """Delete the policy of a bucket."""
+    await change_configuration(store, call, {POLICY: ""})
+    return Answer(204, [])
+
+
+async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
+    """Tell if a bucket gives something to everybody, by its policy or in another way."""
+    call.access.require("GetBucketPolicyStatus", call.bucket)
+    bucket = call.known_bucket
+    is_public = bucket.properties.public is not None or rules_of(bucket).is_public
+    return xml_answer("PolicyStatus", (element("IsPublic", is_public),))
+
+
+async def get_block(store: S3Store, call: S3Call) -> Answer:
+    """Return the public access block of a bucket."""
+    text = await read_configuration(store, call, BLOCK)
+    if not text:
+        raise S3Error(
+            404, "NoSuchPublicAccessBlockConfiguration", "The bucket has no public access block."
+        )
+    block = msgspec.json.decode(text, type=PublicAccessBlock)
+    elements = [element(name, getattr(block, field)) for name, field in _OPTIONS.items()]
+    return xml_answer("PublicAccessBlockConfiguration", elements)
+
+
+async def put_block(store: S3Store, call: S3Call) -> Answer:
+    """Replace the public access block of a bucket."""
+    body = await read_document(store, call, _BODY_BYTES_MAX)
+    root = parse(body, "PublicAccessBlockConfiguration")
+    found = {}
+    for child in root:
+        value = (child.text or "").strip().lower()
+        if child.tag not in _OPTIONS or value not in ("true", "false"):
+            raise S3Error(400, "MalformedXML", f"The element {child.tag} is not valid.")
+        found[_OPTIONS[child.tag]] = value == "true"
+    text = msgspec.json.encode(PublicAccessBlock(**found)).decode()
+    await change_configuration(store, call, {BLOCK: text})
+    return Answer(200, [])
+
+
+async def delete_block(store: S3Store, call: S3Call) -> Answer:
+    """Delete the public access block of a bucket."""
+    await change_configuration(store, call, {BLOCK: ""})
+    return Answer(204, [])
+
+
+async def get_ownership(store: S3Store, call: S3Call) -> Answer:
+    """Return who owns the objects that other users upload into a bucket."""
+    text = await read_configuration(store, call, OWNERSHIP)
+    if not text:
+        raise S3Error(
+            404, "OwnershipControlsNotFoundError", "The bucket has no ownership controls."
+        )
+    rule = element("Rule", None, element("ObjectOwnership", text))
+    return xml_answer("OwnershipControls", (rule,))
+
+
+async def put_ownership(store: S3Store, call: S3Call) -> Answer:
+    """Choose who owns the objects that other users upload, and if ACLs count."""
+    root = parse(await read_document(store, call, _BODY_BYTES_MAX), "OwnershipControls")
+    rules = root.findall("Rule")
+    if len(rules) != 1:
+        raise S3Error(400, "MalformedXML", "Send one Rule.")
+    wanted = check_ownership(child_text(rules[0], "ObjectOwnership") or "")
+
+    def edit(properties: BucketProperties) -> dict[str, str]:
+        if wanted == "BucketOwnerEnforced":
+            refuse_grants(not rules_with(call.bucket, properties).acl.is_private)
+        return {OWNERSHIP: wanted}
+
+    await change_configuration(store, call, edit)
+    return Answer(200, [])
+
+
+async def delete_ownership(store: S3Store, call: S3Call) -> Answer:
+    """Delete the ownership controls. Objects then belong to the users who upload them."""
+    await change_configuration(store, call, {OWNERSHIP: ""})
+    return Answer(204, [])
+
+
+def check_ownership(text: str, error: str = "MalformedXML") -> str:
+    """Return a valid `Ownership`. Raise `S3Error` with the code `error` for any other text."""
+    if text not in get_args(Ownership):
+        raise S3Error(400, error, f"There is no ObjectOwnership {text!r}.")
+    return text
+
+
+def refuse_grants(has_grants: bool) -> None:
+    """Refuse a bucket without ACLs whose own ACL grants something to others."""
+    if has_grants:
+        raise S3Error(
+            400,
+            "InvalidBucketAclWithObjectOwnership",
+            "A bucket whose ACL grants something to others cannot have BucketOwnerEnforced.",
+        )

@@ -1,0 +1,170 @@
+"""Sends changes to webhooks, as the events of S3."""
+
+from __future__ import annotations
+
+import hmac
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
+
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.web.http import stringToDatetime
+
+from dynamo.config.schema import Webhook
+from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetAnswer
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
+from dynamo.features.feed.rules.changes import Change
+from dynamo.features.feed.rules.listening import NOTIFICATION
+from dynamo.features.webhooks.rules.concurrency_limit import Pace, Ticket
+from dynamo.features.webhooks.rules.notification import EventRule, Notification
+from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
+from dynamo.kernel.model.bucket import Bucket
+
+_OF_ALL_FILES = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
+"""Statuses that say more about the receiver than about the event."""
+
+_OVERLOADED = frozenset((429, 503, 504))
+
+
+class Webhooks:
+    """The webhooks in this node's configuration. This is a `TargetKind`."""
+
+    kind: Kind = "webhook"
+
+    def __init__(
+        self, allowed: Mapping[str, Webhook], outbound: Outbound, wall_ms: Callable[[], int]
+    ) -> None:
+        self.at_once = {name: each.requests_at_once for name, each in allowed.items()}
+        self._receivers = {name: WebhookClient(w, outbound, wall_ms) for name, w in allowed.items()}
+
+    def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
+        text = bucket.properties.document(NOTIFICATION)
+        return Notification.decode(text).list_deliveries() if text else ()
+
+    def make_sender(self, bucket: Bucket, delivery: Delivery) -> WebhookSender:
+        receiver = self._receivers[delivery.target]
+        rules = msgspec.json.decode(delivery.rules, type=list[EventRule])
+        return WebhookSender(receiver, EventWriter(bucket, rules, receiver.uploads))
+
+
+class WebhookClient:
+    """Posts to one webhook for all buckets, as fast as its `Pace` allows."""
+
+    def __init__(self, webhook: Webhook, outbound: Outbound, wall_ms: Callable[[], int]) -> None:
+        self.webhook, self.uploads = webhook, SentUploads()
+        self.client = outbound.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
+        self._clock, self._wall_ms = outbound.reactor, wall_ms
+        self._pace = Pace(webhook.requests_at_once, webhook.timeout)
+        self._waiting: deque[Deferred[Ticket]] = deque()
+        self._pause: IDelayedCall | None = None
+        self._watch: IDelayedCall | None = None
+        self._headers = {b"Content-Type": b"application/json", b"User-Agent": b"dynamo"}
+        if token := webhook.token.encode():
+            # A token with a space brings its own scheme, such as `Basic`.
+            self._headers[b"Authorization"] = token if b" " in token else b"Bearer " + token
+
+    async def post(self, body: bytes) -> int:
+        """Return the status of the answer to a request. Raise `DeliveryFailed` without one."""
+        headers, path = self._headers, self.client.url.path.encode()
+        if secret := self.webhook.secret.encode():
+            signature = hmac.digest(secret, body, "sha256").hex().encode()
+            headers = {**headers, b"X-Dynamo-Signature": b"sha256=" + signature}
+        ticket, pace = await self._wait_for_turn(), self._pace
+        if self._watch is None:
+            self._watch = self._clock.callLater(pace.stuck_s, self._make_way)
+        try:
+            answer = await self.client.request(b"POST", path, headers, body, ahead=pace.most - 1)
+            if answer.status in _OVERLOADED:
+                pace.note_overload(self._clock.seconds(), self._read_pause(answer))
+            else:
+                pace.note_answer(ticket, self._clock.seconds())
+            return answer.status
+        except NoAnswer as error:
+            pace.note_silence(ticket)
+            advice = "If the receiver needs longer, raise the webhook's `timeout`."
+            raise DeliveryFailed(f"{error} {advice}") from None
+        finally:
+            pace.end(ticket)
+            if pace.is_stuck(self._clock.seconds()):
+                self.client.close_idle()
+            if pace.is_idle and self._watch is not None and self._watch.active():
+                self._watch.cancel()
+                self._watch = None
+            self._give_turns_later()
+
+    def _make_way(self) -> None:
+        """Close idle connections while a request is stuck.
+
+        A receiver with one thread may serve one connection until it ends, and no other.
+        """
+        self._watch = self._clock.callLater(self._pace.stuck_s, self._make_way)
+        if self._pace.is_stuck(self._clock.seconds()):
+            self.client.close_idle()
+
+    def _read_pause(self, answer: TargetAnswer) -> float:
+        """Return the seconds that `Retry-After` asks for (RFC 9110 §10.2.3), or 0."""
+        text = answer.headers.get(b"retry-after", b"").strip()
+        with suppress(ValueError, IndexError, OverflowError):
+            return float(text) if text.isdigit() else stringToDatetime(text) - self._wall_ms() / 1e3
+        return 0.0
+
+    def _wait_for_turn(self) -> Deferred[Ticket]:
+        turn = Deferred[Ticket](self._stop_waiting)
+        self._waiting.append(turn)
+        self._give_turns()
+        return turn
+
+    def _stop_waiting(self, turn: Deferred[Ticket]) -> None:
+        self._waiting.remove(turn)
+        self._give_turns_later()
+
+    def _give_turns(self) -> None:
+        now = self._clock.seconds()
+        while self._waiting and self._pace.can_begin(now):
+            self._waiting.popleft().callback(self._pace.begin(now))
+        if now < self._pace.not_before:
+            self._give_turns_later()
+
+    def _give_turns_later(self) -> None:
+        """Go on at the end of the pause. A follower that stops can cancel all its tries before."""
+        if self._pause is not None and self._pause.active():
+            self._pause.cancel()
+        if self._waiting:
+            pause_s = max(0.0, self._pace.not_before - self._clock.seconds())
+            self._pause = self._clock.callLater(pause_s, self._give_turns)
+
+
+class WebhookSender:
+    """Posts the events of one bucket to one webhook. This is a `ChangeSender`."""
+
+    def __init__(self, receiver: WebhookClient, writer: EventWriter) -> None:
+        self.address = receiver.client.url.origin
+        self.batch_max, self.alone_above = receiver.webhook.records_per_request, inf
+        self._receiver, self._writer = receiver, writer
+
+    def is_wanted(self, change: Change) -> bool:
+        return self._writer.is_wanted(change)
+
+    async def check(self) -> None:
+        """Do nothing, because a receiver could take any request for an event."""
+
+    async def send(self, changes: Sequence[Change]) -> None:
+        body = self._writer.write(changes)
+        if not body:
+            return
+        status = await self._receiver.post(body)
+        if 300 <= status < 400:
+            raise DeliveryFailed(
+                f"The receiver redirects (status {status}), and nodes follow no redirect. Give the "
+                "webhook the final URL.",
+                is_down=True,
+            )
+        if status >= 400:
+            why = f"The receiver answers with status {status}."
+            raise DeliveryFailed(why, is_down=status in _OF_ALL_FILES)
+        self._writer.note_sent(changes)
