@@ -31,7 +31,7 @@ from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes
+from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION

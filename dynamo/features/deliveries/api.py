@@ -13,7 +13,7 @@ from dynamo.features.versioning.api import bucket_name
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes
+from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge
 

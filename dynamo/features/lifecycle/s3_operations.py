@@ -19,13 +19,19 @@ from dynamo.features.lifecycle.rules import (
     encode_rules,
     expiry_of,
 )
-from dynamo.features.object_lock.s3_operations import read_date
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
-from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.errors import (
+    S3Error,
+    invalid_argument,
+    invalid_request,
+    malformed_xml,
+    not_implemented,
+)
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse, read_date, require_only, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
@@ -53,33 +59,37 @@ _TRANSITION_SIZE_HEADER = b"X-Amz-Transition-Default-Minimum-Object-Size"
 """A setting without effect here, as nothing moves to another storage class. But Terraform waits
 until it reads what it has set."""
 
+operations = Operations()
 
+
+@operations.route("GET /bucket?lifecycle", "GetLifecycleConfiguration")
 async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
     """Return the rules of a bucket."""
-    rules = decode_rules(await read_configuration(store, call, LIFECYCLE))
+    rules = decode_rules(read_configuration(call, LIFECYCLE))
     if not rules:
         raise S3Error(
             404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist"
         )
     answer = xml_answer("LifecycleConfiguration", [_rule_element(rule) for rule in rules])
-    size = await read_configuration(store, call, _TRANSITION_SIZE)
+    size = read_configuration(call, _TRANSITION_SIZE)
     answer.headers.append((_TRANSITION_SIZE_HEADER, (size or _TRANSITION_SIZES[0]).encode()))
     return answer
 
 
+@operations.route("PUT /bucket?lifecycle", "PutLifecycleConfiguration")
 async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
     """Replace the rules of a bucket."""
     call.access.require("configure", call.bucket)
     data = await read_document(store, call, _BYTES_MAX)
     root = parse(data, "LifecycleConfiguration", marks_max=RULES_MAX * _MARKS_OF_RULE)
     if not 0 < len(root) <= RULES_MAX or any(each.tag != "Rule" for each in root):
-        raise _malformed(f"Send 1 to {RULES_MAX} elements named Rule.")
+        raise malformed_xml(f"Send 1 to {RULES_MAX} elements named Rule.")
     rules = [_read_rule(each, store.new_id) for each in root]
     if Counter(rule.id for rule in rules).most_common(1)[0][1] > 1:
-        raise _invalid("Rule ID must be unique. Found same ID for more than one rule")
+        raise invalid_argument("Rule ID must be unique. Found same ID for more than one rule")
     size = call.header(_TRANSITION_SIZE_HEADER.decode().lower()) or _TRANSITION_SIZES[0]
     if size not in _TRANSITION_SIZES:
-        raise _invalid(
+        raise invalid_argument(
             f"The smallest size of a transition must be {' or '.join(_TRANSITION_SIZES)}."
         )
     documents = {LIFECYCLE: encode_rules(rules), _TRANSITION_SIZE: size}
@@ -87,30 +97,27 @@ async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, [(_TRANSITION_SIZE_HEADER, size.encode())])
 
 
+@operations.route("DELETE /bucket?lifecycle", "PutLifecycleConfiguration")
 async def delete_lifecycle(store: S3Store, call: S3Call) -> Answer:
     """Delete the rules of a bucket."""
     await change_configuration(store, call, {LIFECYCLE: "", _TRANSITION_SIZE: ""})
     return Answer(204, [])
 
 
-def expiration_headers(
-    properties: BucketProperties, key: str, version: Version
-) -> list[tuple[bytes, bytes]]:
-    """Return the header that tells when the current version of an object expires."""
-    rules = properties.document(LIFECYCLE)
-    expiry = expiry_of(decode_rules(rules), key, version) if rules else None
-    if expiry is None:
-        return []
-    date, rule_id = _header_values(*expiry)
-    return [(b"X-Amz-Expiration", b'expiry-date="%b", rule-id="%b"' % (date, rule_id))]
+class ExpiryHeaders:
+    """The headers about expiry in the other operations of S3. These are its `ExpiryHooks`."""
 
+    def of_object(self, properties: BucketProperties, key: str, version: Version) -> Headers:
+        rules = properties.document(LIFECYCLE)
+        expiry = expiry_of(decode_rules(rules), key, version) if rules else None
+        if expiry is None:
+            return []
+        date, rule_id = _header_values(*expiry)
+        return [(b"X-Amz-Expiration", b'expiry-date="%b", rule-id="%b"' % (date, rule_id))]
 
-def abort_headers(
-    properties: BucketProperties, key: str, begun_ms: int
-) -> list[tuple[bytes, bytes]]:
-    """Return the headers that tell when an upload is given up, and which rule says so."""
-    end = abandonment_of(decode_rules(properties.document(LIFECYCLE)), key, begun_ms)
-    return [] if end is None else list(zip(_ABORT, _header_values(*end), strict=True))
+    def of_upload(self, properties: BucketProperties, key: str, begun_ms: int) -> Headers:
+        end = abandonment_of(decode_rules(properties.document(LIFECYCLE)), key, begun_ms)
+        return [] if end is None else list(zip(_ABORT, _header_values(*end), strict=True))
 
 
 def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
@@ -123,16 +130,16 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
     if parts.keys() & _TRANSITIONS:
         for date in rule.findall("Transition/Date"):
             _read_date(date.text or "")
-        raise S3Error(501, "NotImplemented", "There are no storage classes to move objects to.")
+        raise not_implemented("There are no storage classes to move objects to.")
     rule_id, status = child_text(rule, "ID") or new_id(), child_text(rule, "Status")
     if len(rule_id) > ID_MAX:
-        raise _invalid(f"ID length should not exceed allowed limit of {ID_MAX}")
+        raise invalid_argument(f"ID length should not exceed allowed limit of {ID_MAX}")
     if status not in ("Enabled", "Disabled"):
-        raise _malformed("The Status of a rule is Enabled or Disabled.")
+        raise malformed_xml("The Status of a rule is Enabled or Disabled.")
     if len(parts) < len(rule) or parts.keys() - _ACTIONS - {"ID", "Status", "Filter", "Prefix"}:
-        raise _malformed("A rule has an element that is not known, or one twice.")
+        raise malformed_xml("A rule has an element that is not known, or one twice.")
     if not parts.keys() & _ACTIONS:
-        raise S3Error(400, "InvalidRequest", "At least one action needs to be specified in a rule")
+        raise invalid_request("At least one action needs to be specified in a rule")
     chosen = _read_filter(rule)
     days, date_ms, removes_markers = _read_expiration(parts.get("Expiration"))
     noncurrent_days, noncurrent_kept = _read_noncurrent(parts.get("NoncurrentVersionExpiration"))
@@ -145,9 +152,7 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
         ("ExpiredObjectDeleteMarker", removes_markers),
     ):
         if is_limited and value is not None:
-            raise S3Error(
-                400, "InvalidRequest", f"{name} cannot be specified with Tags or object sizes."
-            )
+            raise invalid_request(f"{name} cannot be specified with Tags or object sizes.")
     return LifecycleRule(
         id=rule_id,
         is_enabled=status == "Enabled",
@@ -164,17 +169,17 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
 def _read_filter(rule: ElementTree.Element) -> Filter:
     prefix, chosen = child_text(rule, "Prefix"), rule.find("Filter")
     if (prefix is None) == (chosen is None):
-        raise _malformed("A rule has either a Filter or a Prefix.")
+        raise malformed_xml("A rule has either a Filter or a Prefix.")
     if chosen is None:
         return Filter(prefix=prefix, form="")
     require_only(chosen, "And", *_CONDITIONS, repeated=("Tag",))
     both = chosen.find("And")
     if len(chosen) > 1:
-        raise _malformed("A Filter has one condition. Put several into an element named And.")
+        raise malformed_xml("A Filter has one condition. Put several into an element named And.")
     if both is None:
         return _read_conditions(chosen, "Filter")
     if len(both) < 2:
-        raise _malformed("And joins at least two conditions.")
+        raise malformed_xml("And joins at least two conditions.")
     return _read_conditions(both, "And")
 
 
@@ -184,18 +189,18 @@ def _read_conditions(parent: ElementTree.Element, form: Literal["Filter", "And"]
     for tag in parent.findall("Tag"):
         name, value = child_text(tag, "Key"), child_text(tag, "Value")
         if not name or value is None:
-            raise _malformed("A Tag needs a Key and a Value.")
+            raise malformed_xml("A Tag needs a Key and a Value.")
         tags.append((name, value))
     if len(dict(tags)) < len(tags):
-        raise S3Error(400, "InvalidRequest", "Duplicate Tag Keys are not allowed.")
+        raise invalid_request("Duplicate Tag Keys are not allowed.")
     prefix = child_text(parent, "Prefix")
     if len((prefix or "").encode()) > KEY_BYTES_MAX:
-        raise S3Error(400, "InvalidRequest", f"A prefix has at most {KEY_BYTES_MAX} bytes.")
+        raise invalid_request(f"A prefix has at most {KEY_BYTES_MAX} bytes.")
     sizes = [_read_number(parent, name) for name in ("ObjectSizeGreaterThan", "ObjectSizeLessThan")]
     if any(size is not None and size < 0 for size in sizes):
-        raise _invalid("The sizes in a Filter must not be negative.")
+        raise invalid_argument("The sizes in a Filter must not be negative.")
     if sizes[0] is not None and sizes[1] is not None and sizes[0] >= sizes[1]:
-        raise _invalid(
+        raise invalid_argument(
             "'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'."
         )
     return Filter(
@@ -214,14 +219,14 @@ def _read_expiration(
     if found is None:
         return None, None, None
     if len(found) != 1 or found[0].tag not in ("Days", "Date", "ExpiredObjectDeleteMarker"):
-        raise _malformed("Expiration has Days, a Date or ExpiredObjectDeleteMarker.")
+        raise malformed_xml("Expiration has Days, a Date or ExpiredObjectDeleteMarker.")
     text = (found[0].text or "").strip()
     if found[0].tag == "Days":
         return _read_days(found, "Days", "Expiration"), None, None
     if found[0].tag == "Date":
         return None, _read_date(text), None
     if text.lower() not in ("true", "false"):
-        raise _malformed("ExpiredObjectDeleteMarker is true or false.")
+        raise malformed_xml("ExpiredObjectDeleteMarker is true or false.")
     return None, None, text.lower() == "true"
 
 
@@ -232,36 +237,38 @@ def _read_noncurrent(found: ElementTree.Element | None) -> tuple[int | None, int
     require_only(found, "NoncurrentDays", "NewerNoncurrentVersions")
     kept = _read_number(found, "NewerNoncurrentVersions")
     if kept is not None and found.find("NoncurrentDays") is None:
-        raise _invalid(
+        raise invalid_argument(
             "NewerNoncurrentVersions needs NoncurrentDays, the days for which the other old "
             "versions are kept."
         )
     days = _read_days(found, "NoncurrentDays", "NoncurrentVersionExpiration")
     if kept is not None and not 0 < kept <= KEPT_MAX:
-        raise _invalid(f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}.")
+        raise invalid_argument(
+            f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}."
+        )
     return days, kept
 
 
 def _read_days(parent: ElementTree.Element, name: str, action: str) -> int:
     days = _read_number(parent, name)
     if days is None:
-        raise _malformed(f"{action} needs {name}.")
+        raise malformed_xml(f"{action} needs {name}.")
     if not 0 < days <= _DAYS_MAX:
-        raise _invalid(f"'{name}' for {action} action must be a positive integer")
+        raise invalid_argument(f"'{name}' for {action} action must be a positive integer")
     return days
 
 
 def _read_number(parent: ElementTree.Element, name: str) -> int | None:
     text = child_text(parent, name)
     if text is not None and _WHOLE_NUMBER.fullmatch(text) is None:
-        raise _malformed(f"{name} is a whole number.")
+        raise malformed_xml(f"{name} is a whole number.")
     return None if text is None else int(text)
 
 
 def _read_date(text: str) -> int:
     date_ms = read_date(text, "MalformedXML")
     if date_ms % DAY_MS:
-        raise _invalid("'Date' must be at midnight GMT")
+        raise invalid_argument("'Date' must be at midnight GMT")
     return date_ms
 
 
@@ -309,11 +316,3 @@ def _conditions(chosen: Filter) -> list[str]:
 def _given(**values: object) -> list[str]:
     """Return an element for each value that is not None."""
     return [element(name, value) for name, value in values.items() if value is not None]
-
-
-def _malformed(detail: str) -> S3Error:
-    return S3Error(400, "MalformedXML", detail)
-
-
-def _invalid(detail: str) -> S3Error:
-    return S3Error(400, "InvalidArgument", detail)

@@ -59,7 +59,7 @@ def site_of(coordinator: Coordinator, bucket: Bucket) -> str:
     return _digest(f"{coordinator.view.layout.birth} {bucket.created_ms}", bucket.bucket_id.hex())
 
 
-def greet(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeting:
+def make_greeting(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) -> Greeting:
     """Return what a bucket tells a mirror."""
     properties = bucket.properties
     return Greeting(

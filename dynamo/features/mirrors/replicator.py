@@ -25,7 +25,8 @@ from dynamo.features.mirrors.rules.configuration import (
 from dynamo.features.mirrors.rules.last_copies import Caution, Copy
 from dynamo.features.mirrors.rules.offers import RESOURCE, Greeting
 from dynamo.features.mirrors.s3_client.bucket_setup import greet, make_bucket, offers_versions
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, StoreRefused, xml_in
+from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, xml_in
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.source_bucket import Mismatch, Originals, Task, Wanted
 from dynamo.features.mirrors.stored_state import MirrorMemory

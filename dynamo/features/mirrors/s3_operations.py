@@ -1,4 +1,4 @@
-"""The mirrors of a bucket as S3 clients know them: the rules of its replication (`?replication`).
+"""The S3 operations of mirrors: the rules of `?replication`, and the offers of other clusters.
 
 A rule names its bucket as `arn:dynamo:s3::REMOTE:BUCKET`. As on AWS, `arn:aws:s3:::BUCKET` is
 enough if the rule's `Account` names the remote, or if the bucket may use only one.
@@ -10,7 +10,10 @@ import re
 from collections.abc import Mapping
 from xml.etree.ElementTree import Element
 
+import msgspec
+
 from dynamo.features.feed.rules.listening import REPLICATION
+from dynamo.features.mirrors.receive_from_cluster import Receiver, make_greeting
 from dynamo.features.mirrors.remotes import read_remotes
 from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
@@ -21,9 +24,17 @@ from dynamo.features.mirrors.rules.configuration import (
     replace_mirrors,
 )
 from dynamo.features.mirrors.rules.last_copies import Deletes
+from dynamo.features.mirrors.rules.offers import OFFERS_MAX, REQUEST_BYTES_MAX, RESOURCE, Offers
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import (
+    S3Error,
+    invalid_argument,
+    invalid_request,
+    malformed_xml,
+    not_implemented,
+)
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
@@ -35,6 +46,7 @@ from dynamo.features.s3.xml import (
     xml_answer,
 )
 from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.client_left import to_the_end
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_prefix
 
@@ -43,15 +55,24 @@ _BYTES_MAX = 128 * 1024
 _ID_CHARS_MAX = 255
 _ARN = re.compile(r"arn:[\w-]+:s3:[\w-]*:([^:]*):([^:]+)")
 
+_OWNER = "PutBucketVersioning"
+"""An action that only owners have. An offer can change the past of a file, so it needs as much."""
 
+_offers = msgspec.msgpack.Decoder(Offers)
+
+operations = Operations()
+
+
+@operations.route("GET /bucket?replication", "GetReplicationConfiguration")
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Return the mirrors of a bucket as rules."""
-    if not await read_configuration(store, call, REPLICATION):
+    if not read_configuration(call, REPLICATION):
         raise S3Error(404, "ReplicationConfigurationNotFoundError", "The bucket has no mirror.")
     mirrors = mirrors_of(call.known_bucket.properties)
     return xml_answer(_ROOT, [element("Role", mirrors[0].role), *map(_rule_element, mirrors)])
 
 
+@operations.route("PUT /bucket?replication", "PutReplicationConfiguration")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Give a bucket one mirror for each rule, in place of those that it has."""
     call.access.require("configure", call.bucket)
@@ -60,7 +81,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     remotes, role = read_remotes(store.coordinator.buckets.buckets), child_text(root, "Role") or ""
     mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
     if not mirrors:
-        raise S3Error(400, "MalformedXML", "Send at least one Rule.")
+        raise malformed_xml("Send at least one Rule.")
     for mirror in mirrors:
         # A mirror reads for its maker.
         call.access.require("GetObject", call.bucket, mirror.prefix)
@@ -69,6 +90,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, [])
 
 
+@operations.route("DELETE /bucket?replication", "PutReplicationConfiguration")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """End all mirrors of a bucket. The copies stay."""
     await change_configuration(store, call, {REPLICATION: ""})
@@ -88,10 +110,10 @@ def _read_rule(
         _is_enabled(criteria.find("ReplicaModifications"))
     if not _is_enabled(rule.find("ExistingObjectReplication")):
         why = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
-        raise _not_offered(why)
+        raise not_implemented(why)
     priority, rule_id = child_text(rule, "Priority"), child_text(rule, "ID") or ""
     if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
-        raise S3Error(400, "InvalidArgument", "The ID is too long, or the Priority is no number.")
+        raise invalid_argument("The ID is too long, or the Priority is no number.")
     remote, there, arn = _read_destination(rule.find("Destination"), bucket, remotes)
     prefix = check_prefix(_read_prefix(rule))
     return MirrorRule(
@@ -117,7 +139,7 @@ def _read_deletes(rule: Element) -> Deletes:
 
 def _refuse_enabled(parent: Element, name: str) -> None:
     if any(map(_is_enabled, parent.findall(name))):
-        raise _not_offered(f"{name} is not supported. Leave it out, or make it Disabled.")
+        raise not_implemented(f"{name} is not supported. Leave it out, or make it Disabled.")
 
 
 def _read_prefix(rule: Element) -> str:
@@ -125,7 +147,7 @@ def _read_prefix(rule: Element) -> str:
     if found is None:
         return child_text(rule, "Prefix") or ""
     if rule.find("Prefix") is not None:
-        raise S3Error(400, "MalformedXML", "A Rule has either a Prefix or a Filter.")
+        raise malformed_xml("A Rule has either a Prefix or a Filter.")
     found = found[0] if len(found) == 1 and found[0].tag == "And" else found
     refuse_others(found, "Prefix")
     require_only(found, "Prefix")
@@ -137,16 +159,16 @@ def _read_destination(
 ) -> tuple[str, str, str]:
     """Return the remote, the bucket there, and the ARN of that as the client has written it."""
     if destination is None:
-        raise S3Error(400, "MalformedXML", "Each Rule needs a Destination.")
+        raise malformed_xml("Each Rule needs a Destination.")
     refuse_others(destination, "Bucket", "Account", "StorageClass", "Metrics", "ReplicationTime")
     for name in ("Metrics", "ReplicationTime"):
         _refuse_enabled(destination, name)
     if child_text(destination, "StorageClass") not in (None, "STANDARD"):
-        raise _not_offered("Copies have the storage class STANDARD.")
+        raise not_implemented("Copies have the storage class STANDARD.")
     arn = child_text(destination, "Bucket") or ""
     found = _ARN.fullmatch(arn)
     if found is None:
-        raise S3Error(400, "InvalidArgument", "Name the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
+        raise invalid_argument("Name the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
     there, named = check_bucket_there(found[2]), found[1] or child_text(destination, "Account")
     usable = [name for name, remote in remotes.items() if remote.is_for(bucket, there)]
     if named in usable:
@@ -156,15 +178,13 @@ def _read_destination(
     advice = f"Write arn:dynamo:s3::REMOTE:{there}, with one of these: {', '.join(usable)}."
     if not usable:
         advice = "An operator allows one with: dynamo remote add NAME URL"
-    raise S3Error(
-        400, "InvalidRequest", f"{arn} names no remote that this bucket may use. {advice}"
-    )
+    raise invalid_request(f"{arn} names no remote that this bucket may use. {advice}")
 
 
 def _is_enabled(switch: Element | None) -> bool:
     status = "Enabled" if switch is None else child_text(switch, "Status")
     if status not in ("Enabled", "Disabled"):
-        raise S3Error(400, "MalformedXML", "Each Status is Enabled or Disabled.")
+        raise malformed_xml("Each Status is Enabled or Disabled.")
     return status == "Enabled"
 
 
@@ -187,5 +207,34 @@ def _status(is_enabled: bool) -> str:
     return element("Status", "Enabled" if is_enabled else "Disabled")
 
 
-def _not_offered(detail: str) -> S3Error:
-    return S3Error(501, "NotImplemented", detail)
+@operations.route(f"GET /bucket?{RESOURCE}", "HeadBucket")
+async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
+    """Tell a mirror what the bucket can do."""
+    access = call.request.access
+    access.require("see", call.bucket)
+    is_owner = access.is_allowed(_OWNER, call.bucket)
+    greeting = make_greeting(store.coordinator, call.known_bucket, is_owner=is_owner)
+    return Answer(200, [(b"Content-Type", b"application/json")], msgspec.json.encode(greeting))
+
+
+@operations.route(f"POST /bucket?{RESOURCE}", "PutObject")
+async def take_offers(store: S3Store, call: S3Call) -> Answer:
+    """Take the offers in the body, and reply to each."""
+    access = call.request.access
+    access.require(_OWNER, call.bucket)
+    data = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
+    access.confirm()
+    try:
+        request = _offers.decode(data)
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        raise invalid_request("The body has no offers.") from None
+    if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:
+        raise invalid_request(f"Name a site, and make at most {OFFERS_MAX} offers.")
+
+    def require(action: str, key: str) -> None:
+        access.require(action, call.bucket, key)
+
+    bucket = await store.coordinator.find_bucket(call.bucket)
+    # To join the pieces of a huge file may take longer than the sender waits.
+    replies = await to_the_end(Receiver(store.coordinator, bucket, request, require).take_all())
+    return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

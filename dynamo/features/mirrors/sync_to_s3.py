@@ -27,6 +27,7 @@ from dynamo.features.mirrors.rules.version_plan import (
     fit_markers,
     plan_versions,
 )
+from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import (
     is_copy_of,
     label_in,
@@ -34,13 +35,8 @@ from dynamo.features.mirrors.s3_client.labels import (
     list_omissions,
     sender_in,
 )
-from dynamo.features.mirrors.s3_client.remote_bucket import (
-    Headers,
-    Listed,
-    RemoteBucket,
-    StoreRefused,
-    etag_in,
-)
+from dynamo.features.mirrors.s3_client.listing import Listed
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, etag_in
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
 from dynamo.features.mirrors.source_bucket import (

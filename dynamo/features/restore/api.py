@@ -24,7 +24,7 @@ from dynamo.features.versioning.api import bucket_name
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
-from dynamo.http.site import ApiRoutes
+from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key

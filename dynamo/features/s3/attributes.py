@@ -8,13 +8,14 @@ from dynamo.features.access.rights import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.encryption import encryption_headers
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.objects import open_object
-from dynamo.features.s3.store import S3Store, checksums_of, etag_of, version_headers
+from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.store import S3Store, checksums_of, version_headers
 from dynamo.features.s3.stored_objects import find_allowed
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
-from dynamo.kernel.model.formats.parts import Part
+from dynamo.kernel.model.formats.parts import Part, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
@@ -22,15 +23,16 @@ from dynamo.rest.object_response import http_date
 _NAMES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
 _PARTS_MAX = 1000
 
+operations = Operations()
 
+
+@operations.route("GET /bucket/key?attributes", "GetObjectAttributes", takes_version=True)
 async def attributes(store: S3Store, call: S3Call) -> Answer:
     """Return the attributes of an object that the client asks for."""
     asked = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
     if not asked <= set(_NAMES):
-        raise S3Error(
-            400,
-            "InvalidArgument",
-            f"x-amz-object-attributes must name one or more of {', '.join(_NAMES)}.",
+        raise invalid_argument(
+            f"x-amz-object-attributes must name one or more of {', '.join(_NAMES)}."
         )
     found, version = await find_allowed(store, call)
     # Checksums can betray the content. So the client must also be allowed to read it, as on AWS.
@@ -97,5 +99,5 @@ def _number(call: S3Call, header: str, default: int) -> int:
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) < 10):
-        raise S3Error(400, "InvalidArgument", f"{header} must be a number of 0 or more.")
+        raise invalid_argument(f"{header} must be a number of 0 or more.")
     return int(text)

@@ -21,7 +21,7 @@ import msgspec
 
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.features.s3.checksums import HEADER, SIZES, encoded, new_checksum
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.rest.reading.digests import CheckedBody, Checksum, Claim, decode_digest
 from dynamo.runtime.byte_source import ByteSource
@@ -222,7 +222,7 @@ def _wrong_checksum(claim: Claim, found: bytes) -> S3Error:
 
 
 def _malformed() -> S3Error:
-    return S3Error(400, "InvalidRequest", "The frames of the body (aws-chunked) are malformed.")
+    return invalid_request("The frames of the body (aws-chunked) are malformed.")
 
 
 def _incomplete() -> S3Error:

@@ -14,14 +14,13 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.rest.parameters import read_attempt
 
 
-async def read_configuration(store: S3Store, call: S3Call, name: str) -> str:
+def read_configuration(call: S3Call, name: str) -> str:
     """Return a part of the configuration of the call's bucket, "" if it was never set.
 
-    Raise `AccessDenied` if the client may not configure the bucket, and `NoSuchBucket`.
+    Raise `AccessDenied` if the client may not configure the bucket.
     """
     call.access.require("configure", call.bucket)
-    found = call.known_bucket
-    return found.properties.document(name)
+    return call.known_bucket.properties.document(name)
 
 
 async def change_configuration(

@@ -7,7 +7,8 @@ from xml.etree import ElementTree
 from dynamo.features.encryption.service import BLOCKED
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
@@ -15,7 +16,6 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 
 _ALGORITHM = "AES256"
-_BYTES_MAX = 64 * 1024
 
 _DEFAULT = "ApplyServerSideEncryptionByDefault"
 _BLOCKED_TYPES = "BlockedEncryptionTypes"
@@ -23,18 +23,21 @@ _BUCKET_KEY = "bucket key"
 """Name of a document that says if the client has enabled bucket keys. They have no effect here, but
 a program that sets up buckets compares what it reads with what it has set."""
 
+operations = Operations()
 
+
+@operations.route("GET /bucket?encryption", "GetEncryptionConfiguration")
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Return the rule of a bucket."""
-    algorithm = await read_configuration(store, call, ENCRYPTION)
-    blocked = await read_configuration(store, call, BLOCKED)
+    algorithm = read_configuration(call, ENCRYPTION)
+    blocked = read_configuration(call, BLOCKED)
     if not algorithm and not blocked:
         raise S3Error(
             404,
             "ServerSideEncryptionConfigurationNotFoundError",
             "The bucket does not encrypt objects by default.",
         )
-    has_key = await read_configuration(store, call, _BUCKET_KEY)
+    has_key = read_configuration(call, _BUCKET_KEY)
     parts = [element("BucketKeyEnabled", bool(has_key))]
     if algorithm:
         chosen = element("SSEAlgorithm", algorithm)
@@ -44,15 +47,16 @@ async def get(store: S3Store, call: S3Call) -> Answer:
     return xml_answer("ServerSideEncryptionConfiguration", [element("Rule", None, *parts)])
 
 
+@operations.route("PUT /bucket?encryption", "PutEncryptionConfiguration")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Set the rule of a bucket. Objects that it has already stay as they are."""
-    data = await read_document(store, call, _BYTES_MAX)
+    data = await read_document(store, call)
     rules = parse(data, "ServerSideEncryptionConfiguration").findall("Rule")
     if len(rules) != 1:
-        raise S3Error(400, "MalformedXML", "Send one rule.")
+        raise malformed_xml("Send one rule.")
     default, blocked = (rules[0].find(name) for name in (_DEFAULT, _BLOCKED_TYPES))
     if default is None and blocked is None:
-        raise S3Error(400, "MalformedXML", "The rule needs a default encryption, or blocks one.")
+        raise malformed_xml("The rule needs a default encryption, or blocks one.")
     refuse_others(rules[0], _DEFAULT, _BLOCKED_TYPES, "BucketKeyEnabled")
     has_key = (child_text(rules[0], "BucketKeyEnabled") or "").strip().lower() == "true"
     documents = {
@@ -62,7 +66,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     if blocked is not None:  # Otherwise what the bucket blocks stays as it is, as on AWS.
         documents[BLOCKED] = (child_text(blocked, "EncryptionType") or "").strip()
         if len(blocked) != 1 or documents[BLOCKED] not in ("SSE-C", "NONE"):
-            raise S3Error(400, "MalformedXML", "The EncryptionType to block is SSE-C or NONE.")
+            raise malformed_xml("The EncryptionType to block is SSE-C or NONE.")
     await change_configuration(store, call, documents)
     return Answer(200, [])
 
@@ -71,14 +75,15 @@ def _read_algorithm(default: ElementTree.Element) -> str:
     """Return the algorithm of a default encryption."""
     algorithm = child_text(default, "SSEAlgorithm") or ""
     if algorithm.startswith("aws:"):
-        raise S3Error(501, "NotImplemented", f"Encryption by {algorithm} is not supported.")
+        raise not_implemented(f"Encryption by {algorithm} is not supported.")
     if algorithm != _ALGORITHM:
-        raise S3Error(400, "MalformedXML", f"SSEAlgorithm must be {_ALGORITHM}.")
+        raise malformed_xml(f"SSEAlgorithm must be {_ALGORITHM}.")
     if default.find("KMSMasterKeyID") is not None:
-        raise S3Error(400, "InvalidArgument", f"{_ALGORITHM} does not use a KMSMasterKeyID.")
+        raise invalid_argument(f"{_ALGORITHM} does not use a KMSMasterKeyID.")
     return algorithm
 
 
+@operations.route("DELETE /bucket?encryption", "PutEncryptionConfiguration")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete the rule of a bucket. Later uploads are only encrypted if their clients ask."""
     await change_configuration(store, call, {ENCRYPTION: "", BLOCKED: ""})

@@ -9,12 +9,12 @@ from contextlib import suppress
 from dynamo.errors import BucketExists, Replaced
 from dynamo.features.access.rules.acl import decode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
-from dynamo.features.object_lock.rules import encode_lock
 from dynamo.features.s3.access.acls import change_bucket_acl, documents_of_new_bucket
 from dynamo.features.s3.access.users import user_parts
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument, not_implemented
 from dynamo.features.s3.listing import decode_token, encode_token
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_document
@@ -22,7 +22,7 @@ from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xm
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, can_lock
+from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import read_attempt
 
@@ -36,9 +36,11 @@ BUCKETS_MAX = 10_000
 """Buckets on one page of a listing."""
 
 _REGION = re.compile(r"Credential=[^/,]+/[0-9]{8}/([^/,]+)/")
-_BODY_BYTES_MAX = 64 * 1024
+
+operations = Operations()
 
 
+@operations.route("GET /", "HeadBucket")
 async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     """List the buckets in which the client's access key has a right, as one page."""
     access = call.access
@@ -48,7 +50,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     after = "" if token is None else decode_token(token)
     limit = call.number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
     if not 0 < limit <= BUCKETS_MAX:
-        raise S3Error(400, "InvalidArgument", f"max-buckets must be 1 to {BUCKETS_MAX}.")
+        raise invalid_argument(f"max-buckets must be 1 to {BUCKETS_MAX}.")
     known = [
         bucket
         for bucket in await store.coordinator.list_buckets()
@@ -74,6 +76,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     return xml_answer("ListAllMyBucketsResult", elements)
 
 
+@operations.route("PUT /bucket", "HeadBucket")
 async def create(store: S3Store, call: S3Call) -> Answer:
     """Make a bucket.
 
@@ -86,12 +89,11 @@ async def create(store: S3Store, call: S3Call) -> Answer:
             "A bucket's name has 3 to 63 small letters, digits, dots and hyphens.",
         )
     if (call.header("x-amz-bucket-namespace") or "global") != "global":
-        raise S3Error(501, "NotImplemented", "All buckets of this store share one namespace.")
+        raise not_implemented("All buckets of this store share one namespace.")
     access = call.access
     documents = await _read_configuration(store, call)
     documents |= documents_of_new_bucket(store, call, access.key_id)
-    if (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true":
-        documents |= {LOCK: encode_lock(None), VERSIONING: "Enabled"}
+    documents |= store.locks.documents_of_new_bucket(call)
     properties = BucketProperties(conflicts="latest", quorum="strict", owner=access.key_id)
     try:
         access.require_making(call.bucket)
@@ -118,7 +120,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
 
 async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     """Return the documents that the body of a request for a new bucket asks for, by name."""
-    body = await read_document(store, call, _BODY_BYTES_MAX)
+    body = await read_document(store, call)
     if not body:
         return {}
     root = parse(body, "CreateBucketConfiguration")
@@ -136,11 +138,12 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
 
 def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool:
     """Return True if a bucket has what a request for a new one asks for, apart from the ACL."""
-    if LOCK in documents and not can_lock(known):
+    if LOCK in documents and not known.document(LOCK):
         return False
     return all(known.document(n) == documents[n] for n in (OWNERSHIP, TAGS) if documents.get(n))
 
 
+@operations.route("HEAD /bucket", "HeadBucket")
 async def head(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket exists and the client may list it."""
     call.access.require("list", call.bucket)
@@ -148,6 +151,7 @@ async def head(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
 
 
+@operations.route("DELETE /bucket", "DeleteBucket")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete a bucket that has no objects."""
     call.access.require("configure", call.bucket)
@@ -163,6 +167,7 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
     return Answer(204, [])
 
 
+@operations.route("GET /bucket?location", "GetBucketLocation")
 async def location(store: S3Store, call: S3Call) -> Answer:
     """Return the region. It is empty for us-east-1, as on AWS."""
     call.access.require("see", call.bucket)

@@ -11,7 +11,7 @@ import attrs
 from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
 from dynamo.features.access.rights import RequestAccess, access_of
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument
 from dynamo.http.browser_guard import HOSTS_MAX
 from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
 from dynamo.http.request import Request
@@ -19,6 +19,8 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, check_key, decode_path, decode_text
 from dynamo.runtime.byte_source import ByteSource
+
+Headers = list[tuple[bytes, bytes]]
 
 _NOT_IN_BUCKETS = re.compile(r"[/\x00-\x1f\x7f]")
 
@@ -75,7 +77,7 @@ class S3Call:
         try:
             return None if value is None else value.decode()
         except UnicodeDecodeError:
-            raise S3Error(400, "InvalidArgument", f"{name} is not valid UTF-8.") from None
+            raise invalid_argument(f"{name} is not valid UTF-8.") from None
 
     @property
     def version_id(self) -> str:
@@ -89,16 +91,16 @@ class S3Call:
         if text is None or text == "":
             return default
         if not text.isascii() or not text.isdigit() or len(text) > 10:
-            raise S3Error(400, "InvalidArgument", f"{name} must be a number of 0 or more.")
+            raise invalid_argument(f"{name} must be a number of 0 or more.")
         return min(int(text), most)
 
 
 def check_version_id(text: str) -> str:
     """Return the id of a version. Raise `S3Error` if no version can have it."""
     if not text:
-        raise S3Error(400, "InvalidArgument", "Version id cannot be the empty string")
+        raise invalid_argument("Version id cannot be the empty string")
     if not is_id(text):
-        raise S3Error(400, "InvalidArgument", "Invalid version id specified")
+        raise invalid_argument("Invalid version id specified")
     return text
 
 
@@ -136,7 +138,7 @@ def _bucket_before(header: bytes, host_names: frozenset[str]) -> str:
 def read_query(query: bytes) -> dict[str, str]:
     """Return the parameters of a query. A parameter without a value has the value ""."""
     if count_parameters(query) > PARAMETERS_MAX:
-        raise S3Error(400, "InvalidArgument", f"More than {PARAMETERS_MAX} parameters.")
+        raise invalid_argument(f"More than {PARAMETERS_MAX} parameters.")
     return dict(map(_read_parameter, reversed(parse_query(query))))  # The first of a name counts.
 
 
@@ -145,7 +147,7 @@ def _read_parameter(parameter: tuple[bytes, bytes]) -> tuple[str, str]:
     name, value = map(decode_text, parameter)
     if "\0" in value:
         # With it, a prefix would list what the store keeps beside the objects.
-        raise S3Error(400, "InvalidArgument", "A parameter has a NUL character.")
+        raise invalid_argument("A parameter has a NUL character.")
     return name, value
 
 

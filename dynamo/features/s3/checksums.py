@@ -10,7 +10,7 @@ from typing import Literal
 
 from awscrt import checksums as aws
 
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.rest.reading.digests import Checksum, decode_digest
 
 SIZES = {
@@ -100,9 +100,7 @@ def read_algorithm(name: str) -> str:
     """Return an algorithm as it is named here. Raise `S3Error` if it is not known."""
     if name.lower() not in SIZES:
         known = ", ".join(SIZES).upper()
-        raise S3Error(
-            400, "InvalidRequest", f"The checksum algorithm is not supported. Use one of {known}."
-        )
+        raise invalid_request(f"The checksum algorithm is not supported. Use one of {known}.")
     return name.lower()
 
 
@@ -120,7 +118,7 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
         if decode_digest(text.partition("-")[0], SIZES[name]) is None:
             raise S3Error(400, "BadDigest", f"{HEADER}{name} is not such a checksum in base64.")
     if len(found) > 1:
-        raise S3Error(400, "InvalidRequest", f"Send a single {HEADER} header, not {len(found)}.")
+        raise invalid_request(f"Send a single {HEADER} header, not {len(found)}.")
     return found
 
 

@@ -15,19 +15,16 @@ from dynamo.features.encryption.service import (
     require_allowed,
     require_no_customer_key,
 )
-from dynamo.features.feed.rules.listening import NOTIFICATION
-from dynamo.features.lifecycle.s3_operations import expiration_headers
 from dynamo.features.s3.access.owners import require_owner
 from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
-from dynamo.features.s3.call import S3Call, check_version_id
+from dynamo.features.s3.call import Headers, S3Call, check_version_id
 from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
 from dynamo.features.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, not_implemented
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.store import (
     S3Store,
     checksums_of,
-    etag_of,
     new_version_headers,
     stored_meta,
     unsupported,
@@ -36,12 +33,11 @@ from dynamo.features.s3.stored_objects import Place, find_allowed
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.features.tags.rules import tags_of
-from dynamo.features.webhooks.rules.notification import UPLOADED, name_upload
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, KEY_META, shown_meta
-from dynamo.kernel.model.formats.parts import PARTS_META
+from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
@@ -71,18 +67,15 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     )
     is_onto_itself = (found.bucket.name, found.key) == (call.bucket, call.key)
     if is_onto_itself and not changes:
-        raise S3Error(
-            400,
-            "InvalidRequest",
-            "An object can only be copied to itself with new metadata or another encryption.",
+        raise invalid_request(
+            "An object can only be copied to itself with new metadata or another encryption."
         )
     if replaces:
         kind, meta = call.header("content-type") or DEFAULT_TYPE, stored_meta(call.fields)
     else:
         kind, meta = version.content_type, shown_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
-    if is_onto_itself and bucket.properties.document(NOTIFICATION):
-        meta[UPLOADED] = name_upload(version)
+    meta |= store.events.meta_of_origin(call, version if is_onto_itself else None)
     if key is None:
         key = default_key(bucket)
     require_allowed(bucket, key)
@@ -93,7 +86,7 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
     answer = copied(call, "CopyObjectResult", written.version)
     answer.headers.extend(new_version_headers(written.version_id))
     answer.headers.extend(source_headers(found))
-    answer.headers.extend(expiration_headers(bucket.properties, call.key, written.version))
+    answer.headers.extend(store.expiry.of_object(bucket.properties, call.key, written.version))
     return answer
 
 
@@ -152,7 +145,7 @@ def _read_place(raw: bytes) -> tuple[str, str]:
     """Return the bucket and the key in the name of a source."""
     bucket, _, key = decode_text(unquote_to_bytes(raw)).removeprefix("/").partition("/")
     if not bucket or not key:
-        raise S3Error(400, "InvalidArgument", "x-amz-copy-source must be BUCKET/KEY.")
+        raise invalid_argument("x-amz-copy-source must be BUCKET/KEY.")
     return check_bucket(bucket), check_key(key)
 
 
@@ -163,12 +156,10 @@ async def _find_source(store: S3Store, call: S3Call, place: Place) -> tuple[Read
     except S3Error as error:
         if error.code != "MethodNotAllowed":
             raise
-        raise S3Error(
-            400, "InvalidRequest", "The source of a copy request may not be a delete marker."
-        ) from None
+        raise invalid_request("The source of a copy request may not be a delete marker.") from None
 
 
-def source_headers(found: ReadResult) -> list[tuple[bytes, bytes]]:
+def source_headers(found: ReadResult) -> Headers:
     """Return the header with the id of the version that was copied."""
     if not found.version_id:
         return []
@@ -180,7 +171,7 @@ def source_key(store: S3Store, call: S3Call, version: Version) -> bytes | None:
     one."""
     customer_key = read_customer_key(call, SOURCE)
     if KEY_META in version.meta:
-        store.coordinator.encryption.content_key(version, customer_key)
+        store.encryption.content_key(version, customer_key)
     else:
         require_no_customer_key(customer_key)
     return customer_key
@@ -200,7 +191,7 @@ async def _copied_upload(
     `key` is the key to encrypt it with, None for no encryption.
     """
     customer_key = source_key(store, call, version)
-    encryption = store.coordinator.encryption
+    encryption = store.encryption
     checksums, asked = checksums_of(version), call.header("x-amz-checksum-algorithm")
     algorithm = next(iter(checksums), DEFAULT) if asked is None else read_algorithm(asked)
     # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
@@ -235,7 +226,7 @@ def _is_replaced(call: S3Call, header: str) -> bool:
     """Return True if a directive in a header says that the copy gets something new."""
     directive = (call.header(header) or "COPY").upper()
     if directive not in ("COPY", "REPLACE"):
-        raise S3Error(400, "InvalidArgument", f"{header} must be COPY or REPLACE.")
+        raise invalid_argument(f"{header} must be COPY or REPLACE.")
     return directive == "REPLACE"
 
 
@@ -244,4 +235,4 @@ def _refuse_unsupported(call: S3Call) -> None:
     fields = {n: v for n, v in call.fields.items() if not n.startswith(b"x-amz-copy-source")}
     header = unsupported(fields, makes_object=True, heeded=OF_WRITES)
     if header is not None:
-        raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")
+        raise not_implemented(f"The header {header} is not supported.")

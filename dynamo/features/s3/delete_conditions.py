@@ -6,12 +6,11 @@ from xml.etree import ElementTree
 
 import attrs
 
-from dynamo.features.object_lock.s3_operations import read_date
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import etag_of
-from dynamo.features.s3.xml import child_text
+from dynamo.features.s3.errors import invalid_argument
+from dynamo.features.s3.xml import child_text, read_date
 from dynamo.kernel.model.conditions import Refusal
+from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import evaluate, parse_date
@@ -72,7 +71,7 @@ def _read(etags: str | None, size: str | None, modified: str | None) -> Expected
 
 def _read_size(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 20):
-        raise S3Error(400, "InvalidArgument", "The size in a condition must be a number of bytes.")
+        raise invalid_argument("The size in a condition must be a number of bytes.")
     return int(text)
 
 

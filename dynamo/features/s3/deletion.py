@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, Replaced
 from dynamo.features.access.condition_values import show_to_policy
-from dynamo.features.object_lock.s3_operations import may_bypass, require_unlocked
 from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.delete_conditions import (
     ELEMENTS,
@@ -24,8 +23,9 @@ from dynamo.features.s3.delete_conditions import (
     expected_by_element,
     expected_by_headers,
 )
-from dynamo.features.s3.errors import S3Error, code_of
+from dynamo.features.s3.errors import S3Error, code_of, malformed_xml, not_implemented
 from dynamo.features.s3.multipart.stored_parts import gather
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import READS, WRITES, S3Store, version_headers
 from dynamo.features.s3.uploads import read_document, refuse_unsupported
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
@@ -44,6 +44,8 @@ DELETE_MAX = 1000
 
 _DELETE_BYTES_MAX = 4 * 1024 * 1024
 
+operations = Operations()
+
 
 @attrs.frozen
 class Deleted:
@@ -56,11 +58,12 @@ class Deleted:
     """Id of the delete marker that was made or deleted, "" if there was none."""
 
 
+@operations.route("DELETE /bucket/key", "DeleteObject", takes_version=True)
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete an object or one of its versions. It is no error if there is none."""
     call.access.require("write", call.bucket, call.key)
     refuse_unsupported(call, heeded=HEADERS)
-    expected, bypass = expected_by_headers(call), may_bypass(call)
+    expected, bypass = expected_by_headers(call), store.locks.may_bypass(call)
     done = await _delete(store, call, call.key, call.version_id, expected, bypass=bypass)
     headers = version_headers(done.marker_id or done.version_id)
     if done.marker_id:
@@ -116,10 +119,8 @@ async def _delete_version(
 ) -> Deleted:
     """Delete a version for good. Its content never changes, so a read can test a condition."""
     if expected is not None and _is_replaceable(call.known_bucket.properties, version_id):
-        raise S3Error(
-            501,
-            "NotImplemented",
-            "A condition cannot name the version null, as writes replace it. Leave out the id.",
+        raise not_implemented(
+            "A condition cannot name the version null, as writes replace it. Leave out the id."
         )
     attempt = read_attempt(call.request)
     client_left = require_recent_read(store.coordinator.clock, call.request.has_client_left)
@@ -134,7 +135,7 @@ async def _delete_version(
         return Deleted(version_id)
     if expected is not None and (is_delete_marker(live[0]) or expected.judge(live[0])):
         raise _not_as_expected()
-    require_unlocked(store, live[0], bypass=bypass)
+    store.locks.require_unlocked(live[0], bypass=bypass)
     properties = found.bucket.properties
     with suppress(Replaced):  # As in `_delete`.
         if expected is None and _is_replaceable(properties, version_id):
@@ -217,12 +218,13 @@ async def _require_gone(
     """Raise `S3Error` if a version is still there, because a client locked it during its delete."""
     found = await store.coordinator.get(bucket, key, options=READS, version_id=version_id)
     for version in found.record.siblings():
-        require_unlocked(store, version, bypass=bypass)
+        store.locks.require_unlocked(version, bypass=bypass)
         raise S3Error(
             409, "OperationAborted", "The lock of this version was changed meanwhile. Try again."
         )
 
 
+@operations.route("POST /bucket?delete", "DeleteObject")
 async def delete_many(store: S3Store, call: S3Call) -> Answer:
     """Delete the objects that the body lists, and tell for each if it worked.
 
@@ -234,13 +236,16 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
     root = parse(data, "Delete")
     asked = root.findall("Object")
     if not 0 < len(asked) <= DELETE_MAX:
-        raise S3Error(400, "MalformedXML", f"Name 1 to {DELETE_MAX} objects to delete.")
+        raise malformed_xml(f"Name 1 to {DELETE_MAX} objects to delete.")
     for each in asked:
         if not child_text(each, "Key"):
-            raise S3Error(400, "MalformedXML", "Each Object needs a Key.")
+            raise malformed_xml("Each Object needs a Key.")
         require_only(each, "Key", "VersionId", *ELEMENTS)
     await store.coordinator.find_bucket(call.bucket)
-    is_quiet, bypass = (child_text(root, "Quiet") or "").lower() == "true", may_bypass(call)
+    is_quiet, bypass = (
+        (child_text(root, "Quiet") or "").lower() == "true",
+        store.locks.may_bypass(call),
+    )
     missed: list[Exception] = []
     elements = await gather(
         _delete_one(store, call, each, is_quiet, bypass, missed) for each in asked

@@ -12,8 +12,8 @@ import hashlib
 
 from dynamo.features.encryption.rules import CONTENT_KEY_BYTES
 from dynamo.features.encryption.service import CLUSTER_KEY, key_kind
-from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, not_implemented
 from dynamo.kernel.model.record import Version
 
 HEADER = "x-amz-server-side-encryption"
@@ -36,11 +36,11 @@ def read_key(call: S3Call) -> bytes | None:
         _refuse_kms_settings(call)
         return customer_key
     if customer_key is not None:
-        raise _invalid("A customer key cannot be combined with another kind of encryption.")
+        raise invalid_argument("A customer key cannot be combined with another kind of encryption.")
     if chosen.startswith("aws:"):
-        raise S3Error(501, "NotImplemented", f"Encryption by {chosen} (SSE-KMS) is not supported.")
+        raise not_implemented(f"Encryption by {chosen} (SSE-KMS) is not supported.")
     if chosen != _ALGORITHM:
-        raise _invalid(f"{HEADER} must be {_ALGORITHM}.")
+        raise invalid_argument(f"{HEADER} must be {_ALGORITHM}.")
     _refuse_kms_settings(call)
     return CLUSTER_KEY
 
@@ -53,31 +53,33 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
         call.header(prefix + name) for name in ("algorithm", "key", "key-md5")
     )
     if not call.request.is_private():
-        raise S3Error(
-            400, "InvalidRequest", "Customer keys are only accepted over a secure connection (TLS)."
-        )
+        raise invalid_request("Customer keys are only accepted over a secure connection (TLS).")
     if algorithm is None:
-        raise _invalid(_INCOMPLETE.format("a valid encryption algorithm", prefix + "algorithm"))
+        raise invalid_argument(
+            _INCOMPLETE.format("a valid encryption algorithm", prefix + "algorithm")
+        )
     if algorithm != _ALGORITHM:
         raise S3Error(
             400, "InvalidEncryptionAlgorithmError", f"The algorithm must be {_ALGORITHM}."
         )
     if text is None:
-        raise _invalid(_INCOMPLETE.format("an appropriate secret key", prefix + "key"))
+        raise invalid_argument(_INCOMPLETE.format("an appropriate secret key", prefix + "key"))
     if digest is None:
-        raise _invalid(_INCOMPLETE.format("the MD5 of the secret key", prefix + "key-MD5"))
+        raise invalid_argument(_INCOMPLETE.format("the MD5 of the secret key", prefix + "key-MD5"))
     try:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
         key = b""
     if len(key) != CONTENT_KEY_BYTES:
-        raise _invalid(f"The secret key must have {CONTENT_KEY_BYTES} bytes, encoded in base64.")
+        raise invalid_argument(
+            f"The secret key must have {CONTENT_KEY_BYTES} bytes, encoded in base64."
+        )
     if _md5(key) != digest:
-        raise _invalid("The MD5 of the secret key is not the one that was sent.")
+        raise invalid_argument("The MD5 of the secret key is not the one that was sent.")
     return key
 
 
-def encryption_headers(call: S3Call, version: Version) -> list[tuple[bytes, bytes]]:
+def encryption_headers(call: S3Call, version: Version) -> Headers:
     """Return the headers that say how an object is encrypted."""
     kind = key_kind(version)
     if kind is None:
@@ -96,21 +98,17 @@ def encryption_headers(call: S3Call, version: Version) -> list[tuple[bytes, byte
 def refuse_on_reads(call: S3Call) -> None:
     """Refuse a read that asks for a kind of encryption, which only a write can choose."""
     if _ANY in call.fields:
-        raise _invalid(f"{HEADER} cannot be sent with this request.")
+        raise invalid_argument(f"{HEADER} cannot be sent with this request.")
 
 
 def _refuse_kms_settings(call: S3Call) -> None:
     """Refuse the settings of SSE-KMS in a request that does not choose it."""
     for name in ("aws-kms-key-id", "context"):
         if call.header(f"{HEADER}-{name}") is not None:
-            raise _invalid(f"{HEADER}-{name} belongs to SSE-KMS, which is not supported.")
+            raise invalid_argument(f"{HEADER}-{name} belongs to SSE-KMS, which is not supported.")
     if call.header(f"{HEADER}-bucket-key-enabled") not in (None, "false"):
-        raise S3Error(501, "NotImplemented", "Bucket keys (SSE-KMS) are not supported.")
+        raise not_implemented("Bucket keys (SSE-KMS) are not supported.")
 
 
 def _md5(key: bytes) -> str:
     return base64.b64encode(hashlib.md5(key, usedforsecurity=False).digest()).decode()
-
-
-def _invalid(detail: str) -> S3Error:
-    return S3Error(400, "InvalidArgument", detail)

@@ -43,6 +43,26 @@ class S3Error(CallersFault):
         self.status, self.code, self.headers = status, code, headers
 
 
+def invalid_argument(detail: str) -> S3Error:
+    """Return the error for a value that is not valid."""
+    return S3Error(400, "InvalidArgument", detail)
+
+
+def invalid_request(detail: str) -> S3Error:
+    """Return the error for a request whose parts do not fit together, or do not fit the object."""
+    return S3Error(400, "InvalidRequest", detail)
+
+
+def malformed_xml(detail: str) -> S3Error:
+    """Return the error for a body that does not follow the schema."""
+    return S3Error(400, "MalformedXML", detail)
+
+
+def not_implemented(detail: str) -> S3Error:
+    """Return the error for something that AWS has and this store has not."""
+    return S3Error(501, "NotImplemented", detail)
+
+
 _ACCESS_CODES = {
     "unknown_key": (403, "InvalidAccessKeyId"),
     "key_expired": (403, "ExpiredToken"),

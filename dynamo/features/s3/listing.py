@@ -10,19 +10,24 @@ from urllib.parse import quote
 from dynamo.features.s3.access.owners import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
-from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import READS, S3Store, etag_of
+from dynamo.features.s3.errors import invalid_argument
+from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.store import READS, S3Store
 from dynamo.features.s3.xml import Name, element, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.object_response import timestamp
 
 KEYS_MAX = 1000
 
 Encoder = Callable[[str], str]
 
+operations = Operations()
 
+
+@operations.route("GET /bucket", "ListBucket")
 async def list_objects(store: S3Store, call: S3Call) -> Answer:
     """List a bucket, by version 2 if the request has `list-type=2`."""
     query = call.query
@@ -103,7 +108,7 @@ def name_encoder(call: S3Call) -> Encoder:
     """Return the function that encodes names, as the request's `encoding-type` asks for."""
     kind = call.query.get("encoding-type")
     if kind not in (None, "url"):
-        raise S3Error(400, "InvalidArgument", "encoding-type must be url.")
+        raise invalid_argument("encoding-type must be url.")
     # A space becomes %20, because not all clients read a plus as a space.
     return Name if kind is None else lambda name: quote(name, safe="/-_.~*")
 
@@ -120,7 +125,7 @@ def decode_token(token: str) -> str:
     except (binascii.Error, ValueError):
         key = ""
     if not key:
-        raise S3Error(400, "InvalidArgument", "The continuation token is wrong.")
+        raise invalid_argument("The continuation token is wrong.")
     return key
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import base64
 
+from msgspec.structs import replace
+
 from dynamo.features.encryption.service import require_no_customer_key
-from dynamo.features.lifecycle.s3_operations import expiration_headers
-from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.copying import copy
 from dynamo.features.s3.encryption import (
@@ -15,22 +16,23 @@ from dynamo.features.s3.encryption import (
     read_key,
     refuse_on_reads,
 )
-from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.notes import note_headers, read_notes
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
+from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import (
     META,
     S3Store,
     checksums_of,
-    etag_of,
     new_version_headers,
     version_headers,
 )
 from dynamo.features.s3.stored_objects import find_allowed
+from dynamo.features.s3.tagging import tagging_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.formats.metadata import KEY_META
-from dynamo.kernel.model.formats.parts import PARTS_META, Part, parts_count
+from dynamo.kernel.model.formats.parts import PARTS_META, Part, etag_of, parts_count
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import (
     Presentation,
@@ -40,8 +42,6 @@ from dynamo.rest.object_response import (
     serve_version,
 )
 from dynamo.rest.reading.conditions import OF_WRITES, quote_tags
-
-Headers = list[tuple[bytes, bytes]]
 
 _OVERRIDES = {
     "response-cache-control": b"Cache-Control",
@@ -53,19 +53,24 @@ _OVERRIDES = {
 _CONTENT_TYPE = "response-content-type"
 _OVERRIDING = frozenset((*_OVERRIDES, _CONTENT_TYPE))
 
+operations = Operations()
 
+
+@operations.route("PUT /bucket/key", "PutObject")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Store an object, or copy one if the request names a source."""
     call.access.require("write", call.bucket, call.key)
     if b"x-amz-copy-source" in call.fields:
         return await copy(store, call)
     upload = read_upload(store, call, read_key(call))
+    if call.method == "POST":
+        upload = replace(upload, meta={**upload.meta, **store.events.meta_of_origin(call, None)})
     bucket = call.known_bucket
     notes = read_notes(store, call, bucket)
     written = await store_object(store, call, upload, notes)
     assert written.version is not None
     headers = written_headers(call, written.version)
-    headers += expiration_headers(bucket.properties, call.key, written.version)
+    headers += store.expiry.of_object(bucket.properties, call.key, written.version)
     return Answer(200, headers + new_version_headers(written.version_id))
 
 
@@ -78,6 +83,10 @@ def written_headers(call: S3Call, made: Version) -> Headers:
     ]
 
 
+@operations.route("GET /bucket/key", "GetObject", takes_version=True)
+@operations.route("HEAD /bucket/key", "GetObject", takes_version=True)
+@operations.route("GET /bucket/key?partNumber", "GetObject", takes_version=True)
+@operations.route("HEAD /bucket/key?partNumber", "GetObject", takes_version=True)
 async def get(store: S3Store, call: S3Call) -> Answer | None:
     """Return an object, or only its headers for a HEAD."""
     for name in OF_WRITES:
@@ -100,9 +109,11 @@ async def _serve(
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
     stored = meta_headers(version, META)
     stored += encryption_headers(call, version)
-    stored += version_headers(found.version_id) + note_headers(version)
+    stored += version_headers(found.version_id)
+    if version.notes:
+        stored += tagging_headers(version) + store.locks.headers_of(version)
     if not call.version_id:
-        stored += expiration_headers(found.bucket.properties, call.key, version)
+        stored += store.expiry.of_object(found.bucket.properties, call.key, version)
     if "partNumber" in call.query:
         part, its_checksum = await _find_part(store, call, found, version)
         if its_checksum and checksums:
@@ -134,7 +145,7 @@ def open_object(store: S3Store, call: S3Call, version: Version) -> bytes | None:
     refuse_on_reads(call)
     customer_key = read_customer_key(call)
     if KEY_META in version.meta:
-        store.coordinator.encryption.content_key(version, customer_key)
+        store.encryption.content_key(version, customer_key)
     else:
         require_no_customer_key(customer_key)
     return customer_key
@@ -149,10 +160,10 @@ async def _find_part(
     An object that was stored as a whole has one part.
     """
     if b"range" in call.fields:
-        raise S3Error(400, "InvalidRequest", "Send either a Range or a partNumber, not both.")
+        raise invalid_request("Send either a Range or a partNumber, not both.")
     wanted = call.number("partNumber", 0, 10**6)
     if wanted < 1:
-        raise S3Error(400, "InvalidArgument", "partNumber must be 1 or more.")
+        raise invalid_argument("partNumber must be 1 or more.")
     parts = await store.coordinator.parts(found, version) or [Part(1, version.size)]
     start = 0
     for part in parts:
@@ -168,9 +179,7 @@ def _override(call: S3Call, stored: Headers, kind: str) -> tuple[Headers, str]:
     Otherwise anybody could make a link that lets a public object look like something else.
     """
     if call.access.is_limited and not call.access.key_id:
-        raise S3Error(
-            400, "InvalidRequest", "Only a signed request can choose headers of the response."
-        )
+        raise invalid_request("Only a signed request can choose headers of the response.")
     headers = dict(stored)
     for parameter, name in _OVERRIDES.items():
         if parameter in call.query:

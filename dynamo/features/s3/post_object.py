@@ -17,7 +17,8 @@ from dynamo.features.access.rules.signature_v2 import sign_old
 from dynamo.features.access.rules.signature_v4 import read_scope, sign, signing_key
 from dynamo.features.s3 import objects
 from dynamo.features.s3.call import S3Call, check_object_key
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error, invalid_argument
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import child_text, element, parse
 from dynamo.http.errors import Answer
@@ -41,7 +42,10 @@ _HEADERS = re.compile(
 
 _SIGNED = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-signature")
 
+operations = Operations()
 
+
+@operations.route("POST /bucket", "PutObject")
 async def upload(store: S3Store, call: S3Call) -> Answer:
     """Store the file of a form."""
     request = call.request
@@ -81,15 +85,11 @@ async def _read_fields(form: Form) -> tuple[dict[str, str], FormPart]:
             filename = re.split(r"[/\\]", part.filename or "")[-1]
             return {k: v.replace("${filename}", filename) for k, v in fields.items()}, part
         if name in fields:
-            raise S3Error(400, "InvalidArgument", f"The form has the field {name!r} twice.")
+            raise invalid_argument(f"The form has the field {name!r} twice.")
         fields[name] = decode_text(await read_field(part))
         if fields[name].count("${filename}") > FILENAMES_MAX:
-            raise S3Error(
-                400,
-                "InvalidArgument",
-                f"A field can have ${{filename}} at most {FILENAMES_MAX} times.",
-            )
-    raise S3Error(400, "InvalidArgument", "POST requires exactly one file upload per request.")
+            raise invalid_argument(f"A field can have ${{filename}} at most {FILENAMES_MAX} times.")
+    raise invalid_argument("POST requires exactly one file upload per request.")
 
 
 def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
@@ -171,11 +171,9 @@ def _is_url(text: str) -> bool:
 
 
 def _missing(name: str) -> S3Error:
-    return S3Error(
-        400,
-        "InvalidArgument",
+    return invalid_argument(
         f"Bucket POST must contain a field named '{name}'. If it is specified, please check the "
-        "order of the fields.",
+        "order of the fields."
     )
 
 

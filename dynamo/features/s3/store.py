@@ -9,8 +9,10 @@ import attrs
 
 from dynamo.errors import NoSuchFile
 from dynamo.features.access.rules.entries import StoredKey
-from dynamo.features.deliveries.service import DeliveryService
+from dynamo.features.encryption.service import Encryption
+from dynamo.features.s3.call import Headers
 from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
@@ -33,7 +35,7 @@ META_BYTES_MAX = 2048
 """Size of the names and values of a client's metadata. AWS has the same limit."""
 
 
-@attrs.frozen
+@attrs.frozen(kw_only=True)
 class S3Store:
     """The coordinator of a node, with what else the S3 operations need."""
 
@@ -47,12 +49,13 @@ class S3Store:
     wall_clock: Callable[[], float]
     """Returns the present time in seconds since the epoch."""
 
+    encryption: Encryption
+    locks: LockHooks
+    expiry: ExpiryHooks
+    events: EventHooks
     region: str = "us-east-1"
     in_thread: Run = run_here
     """Runs computations over large bodies in another thread."""
-
-    deliveries: DeliveryService | None = None
-    """None only in tests that use no webhook."""
 
     async def find(self, bucket: str, key: str, version_id: str = "") -> tuple[ReadResult, Version]:
         """Return the newest version of an object, or that with the id `version_id`.
@@ -81,12 +84,12 @@ def _deleted(found: ReadResult, marker: Version, *, is_named: bool) -> S3Error:
     return S3Error(405, "MethodNotAllowed", "A delete marker can only be deleted.", headers)
 
 
-def version_headers(version_id: str) -> list[tuple[bytes, bytes]]:
+def version_headers(version_id: str) -> Headers:
     """Return the header with the id of a version. There is none if versioning was never enabled."""
     return [(b"X-Amz-Version-Id", version_id.encode())] if version_id else []
 
 
-def new_version_headers(version_id: str) -> list[tuple[bytes, bytes]]:
+def new_version_headers(version_id: str) -> Headers:
     """Return the header with the id of a version that was just written.
 
     There is none while versioning is suspended, as on AWS.

@@ -7,8 +7,9 @@ from xml.etree import ElementTree
 
 from dynamo.features.access.condition_values import show_to_policy
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
-from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import change_stored, find_allowed
 from dynamo.features.s3.uploads import read_document
@@ -26,9 +27,11 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.record import Version
 
 HEADER = "x-amz-tagging"
-_BYTES_MAX = 64 * 1024
+
+operations = Operations()
 
 
+@operations.route("GET /bucket/key?tagging", "GetObjectTagging", takes_version=True)
 async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
     """Return the tags of an object, sorted by their keys."""
     found, version = await find_allowed(store, call)
@@ -37,6 +40,7 @@ async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
     return answer
 
 
+@operations.route("PUT /bucket/key?tagging", "PutObjectTagging", takes_version=True)
 async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
     """Replace the tags of an object."""
     tags = await _read_body(store, call, OBJECT_TAGS_MAX)
@@ -44,6 +48,7 @@ async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
     return await _change(store, call, tags, 200)
 
 
+@operations.route("DELETE /bucket/key?tagging", "DeleteObjectTagging", takes_version=True)
 async def delete_object_tags(store: S3Store, call: S3Call) -> Answer:
     """Delete the tags of an object."""
     return await _change(store, call, "", 204)
@@ -55,14 +60,16 @@ async def _change(store: S3Store, call: S3Call, text: str, status: int) -> Answe
     return Answer(status, version_headers(version_id))
 
 
+@operations.route("GET /bucket?tagging", "GetBucketTagging")
 async def get_bucket_tags(store: S3Store, call: S3Call) -> Answer:
     """Return the tags of a bucket."""
-    tags = await read_configuration(store, call, TAGS)
+    tags = read_configuration(call, TAGS)
     if not tags:
         raise S3Error(404, "NoSuchTagSet", "The TagSet does not exist")
     return _tags_answer(decode_tags(tags))
 
 
+@operations.route("PUT /bucket?tagging", "PutBucketTagging")
 async def put_bucket_tags(store: S3Store, call: S3Call) -> Answer:
     """Replace the tags of a bucket."""
     tags = await _read_body(store, call, BUCKET_TAGS_MAX)
@@ -70,6 +77,7 @@ async def put_bucket_tags(store: S3Store, call: S3Call) -> Answer:
     return Answer(204, [])
 
 
+@operations.route("DELETE /bucket?tagging", "PutBucketTagging")
 async def delete_bucket_tags(store: S3Store, call: S3Call) -> Answer:
     """Delete the tags of a bucket."""
     await change_configuration(store, call, {TAGS: ""})
@@ -83,16 +91,14 @@ def tags_of_header(call: S3Call) -> str:
         return ""
     pairs = parse_qsl(text, keep_blank_values=True, errors="surrogateescape")
     if not pairs or len(dict(pairs)) < len(pairs):
-        raise S3Error(
-            400,
-            "InvalidArgument",
+        raise invalid_argument(
             "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query "
-            "parameters without tag name duplicates.",
+            "parameters without tag name duplicates."
         )
     return _encode(pairs, OBJECT_TAGS_MAX)
 
 
-def tagging_headers(version: Version) -> list[tuple[bytes, bytes]]:
+def tagging_headers(version: Version) -> Headers:
     """Return the header with the number of an object's tags."""
     tags = tags_of(version)
     return [(b"X-Amz-Tagging-Count", b"%d" % len(tags))] if tags else []
@@ -100,10 +106,10 @@ def tagging_headers(version: Version) -> list[tuple[bytes, bytes]]:
 
 async def _read_body(store: S3Store, call: S3Call, most: int) -> str:
     """Return the tags that the body of a request lists, in the form that is stored."""
-    root = parse(await read_document(store, call, _BYTES_MAX), "Tagging")
+    root = parse(await read_document(store, call), "Tagging")
     tag_set = root.find("TagSet")
     if tag_set is None:
-        raise S3Error(400, "MalformedXML", "The body must have a TagSet.")
+        raise malformed_xml("The body must have a TagSet.")
     return read_tags(tag_set, most)
 
 
@@ -113,7 +119,7 @@ def read_tags(tag_set: ElementTree.Element, most: int) -> str:
     for tag in tag_set:
         name, value = child_text(tag, "Key"), child_text(tag, "Value")
         if tag.tag != "Tag" or name is None or value is None:
-            raise S3Error(400, "MalformedXML", "Each Tag needs a Key and a Value.")
+            raise malformed_xml("Each Tag needs a Key and a Value.")
         pairs.append((name, value))
     return _encode(pairs, most)
 

@@ -7,14 +7,14 @@ request that switches such a feature on gets status 501.
 from __future__ import annotations
 
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error, not_implemented
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import element, parse, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request_head import RequestHead
 
-_BYTES_MAX = 64 * 1024
 _S3_CONTROL = b"/v20180820/"
 """Beginning of all paths of S3 Control."""
 
@@ -36,14 +36,8 @@ _LISTS = {
 _MISSING = {"website": "NoSuchWebsiteConfiguration"}
 """The error for each setting that does not exist."""
 
-READABLE = frozenset((*_EMPTY, *_LISTS, *_MISSING))
-"""The sub-resources that `get` answers."""
 
-REMOVABLE = frozenset(_MISSING)
-"""The sub-resources that `delete` answers."""
-
-REPLACEABLE = frozenset(("logging", "requestPayment"))
-"""The sub-resources that `put` answers."""
+operations = Operations()
 
 
 def is_for_s3_control(head: RequestHead) -> bool:
@@ -66,6 +60,14 @@ def refuse_s3_control() -> Answer:
     return Answer(405, [XML, (b"Allow", b"")], body)
 
 
+@operations.route("GET /bucket?accelerate", "GetAccelerateConfiguration")
+@operations.route("GET /bucket?analytics", "GetAnalyticsConfiguration")
+@operations.route("GET /bucket?intelligent-tiering", "GetIntelligentTieringConfiguration")
+@operations.route("GET /bucket?inventory", "GetInventoryConfiguration")
+@operations.route("GET /bucket?logging", "GetBucketLogging")
+@operations.route("GET /bucket?metrics", "GetMetricsConfiguration")
+@operations.route("GET /bucket?requestPayment", "GetBucketRequestPayment")
+@operations.route("GET /bucket?website", "GetBucketWebsite")
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Tell that a feature is off."""
     await _require_bucket(store, call)
@@ -79,17 +81,20 @@ async def get(store: S3Store, call: S3Call) -> Answer:
     raise S3Error(404, code, f"The bucket has no configuration of this kind: {name}.")
 
 
+@operations.route("PUT /bucket?logging", "PutBucketLogging")
+@operations.route("PUT /bucket?requestPayment", "PutBucketRequestPayment")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Accept a setting that keeps a feature off, and refuse any other."""
     await _require_bucket(store, call)
     name = _setting(call)
     root, content = _EMPTY[name]
-    asked = parse(await read_document(store, call, _BYTES_MAX), root)
+    asked = parse(await read_document(store, call), root)
     if "".join(element(each.tag, each.text) for each in asked) != content:
-        raise S3Error(501, "NotImplemented", f"?{name} is not supported. It can only stay off.")
+        raise not_implemented(f"?{name} is not supported. It can only stay off.")
     return Answer(200, [])
 
 
+@operations.route("DELETE /bucket?website", "DeleteBucketWebsite")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Do nothing, because no bucket has the setting that the client wants to delete."""
     await _require_bucket(store, call)
@@ -103,4 +108,4 @@ async def _require_bucket(store: S3Store, call: S3Call) -> None:
 
 def _setting(call: S3Call) -> str:
     """Return the sub-resource of a call."""
-    return next(name for name in READABLE if name in call.query)
+    return next(name for name in (*_EMPTY, *_LISTS, *_MISSING) if name in call.query)

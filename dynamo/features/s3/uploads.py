@@ -9,22 +9,22 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.feed.rules.listening import NOTIFICATION
 from dynamo.features.s3.aws_chunked import FramedBody, ObjectBody, SentDigests, wrong_digest
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
-from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import WRITES, S3Store, etag_of, stored_meta, unsupported
-from dynamo.features.webhooks.rules.notification import MADE_BY
+from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
+from dynamo.features.s3.store import WRITES, S3Store, stored_meta, unsupported
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
+from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.parameters import read_attempt
 from dynamo.rest.reading.conditions import OF_WRITES, admit_condition, quote_tags
 from dynamo.rest.reading.digests import Claim, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"
+DOCUMENT_BYTES_MAX = 64 * 1024
 
 _FRAMED = re.compile(rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAYLOAD(-TRAILER)?)")
 _SHA256 = re.compile(rb"[0-9a-f]{64}")
@@ -73,11 +73,6 @@ def store_object(
     store: S3Store, call: S3Call, upload: Upload, notes: Mapping[str, str]
 ) -> Awaitable[WriteResult]:
     """Store an upload with these notes as the object that a call names."""
-    is_plain_put = call.method == "PUT" and b"x-amz-copy-source" not in call.fields
-    if not is_plain_put and call.known_bucket.properties.document(NOTIFICATION):
-        # The feed sees only what is stored, and a webhook may ask for one kind of event.
-        made_by = "Copy" if call.method == "PUT" else "Post"
-        upload = replace(upload, meta={**upload.meta, MADE_BY: made_by})
     return store.coordinator.put(
         call.bucket,
         call.key,
@@ -100,7 +95,7 @@ def read_condition(call: S3Call) -> Condition | None:
 async def read_document(
     store: S3Store,
     call: S3Call,
-    limit: int,
+    limit: int = DOCUMENT_BYTES_MAX,
     *,
     needs_digest: bool = False,
     has_checksum: bool = True,
@@ -113,9 +108,7 @@ async def read_document(
     """
     sent = _sent_digests(call) if has_checksum else SentDigests(_claims(call))
     if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
-        raise S3Error(
-            400, "InvalidRequest", "Send the Content-MD5 or an x-amz-checksum header of the body."
-        )
+        raise invalid_request("Send the Content-MD5 or an x-amz-checksum header of the body.")
     return await read_all(ObjectBody(_content(call), sent, None, store.in_thread), limit)
 
 
@@ -128,7 +121,7 @@ def refuse_unsupported(
         raise S3Error(400, "InvalidStorageClass", "There is no such storage class.")
     header = unsupported(call.fields, makes_object=makes_object, heeded=heeded)
     if header is not None:
-        raise S3Error(501, "NotImplemented", f"The header {header} is not supported.")
+        raise not_implemented(f"The header {header} is not supported.")
 
 
 def _sent_digests(call: S3Call) -> SentDigests:
@@ -150,7 +143,7 @@ def _announced(call: S3Call) -> str | None:
         return None
     name = trailer.decode("latin-1").strip().lower()
     if not name.startswith(HEADER):
-        raise S3Error(400, "InvalidRequest", "The value of x-amz-trailer is not supported.")
+        raise invalid_request("The value of x-amz-trailer is not supported.")
     return read_algorithm(name.removeprefix(HEADER))
 
 
@@ -168,7 +161,7 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
         is_framed = True
         if _FRAMED.fullmatch(payload) is None:
             kind = payload.decode("latin-1")
-            raise S3Error(501, "NotImplemented", f"Bodies of the kind {kind} are not supported.")
+            raise not_implemented(f"Bodies of the kind {kind} are not supported.")
     if not is_framed:
         has_length = b"content-length" in fields or b"transfer-encoding" in fields
         if needs_length and not has_length:

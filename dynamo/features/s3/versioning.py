@@ -5,7 +5,7 @@ from __future__ import annotations
 from dynamo.features.s3.access.owners import owners_in
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
 from dynamo.features.s3.listing import (
     KEYS_MAX,
     Encoder,
@@ -14,6 +14,7 @@ from dynamo.features.s3.listing import (
     group_elements,
     name_encoder,
 )
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import READS, S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
@@ -26,9 +27,10 @@ from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.rest.object_response import timestamp
 
-_BYTES_MAX = 64 * 1024
+operations = Operations()
 
 
+@operations.route("GET /bucket?versioning", "GetBucketVersioning")
 async def get_versioning(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket keeps all versions. If it never did, the answer has no status."""
     call.access.require("see", call.bucket)
@@ -37,11 +39,12 @@ async def get_versioning(store: S3Store, call: S3Call) -> Answer:
     return xml_answer("VersioningConfiguration", [element("Status", status)] if status else [])
 
 
+@operations.route("PUT /bucket?versioning", "PutBucketVersioning")
 async def put_versioning(store: S3Store, call: S3Call) -> Answer:
     """Enable versioning, or suspend it. Old versions stay in both cases."""
-    root = parse(await read_document(store, call, _BYTES_MAX), "VersioningConfiguration")
+    root = parse(await read_document(store, call), "VersioningConfiguration")
     if child_text(root, "MfaDelete") == "Enabled":
-        raise S3Error(501, "NotImplemented", "MfaDelete is not supported.")
+        raise not_implemented("MfaDelete is not supported.")
     status = child_text(root, "Status")
     if status is None:
         raise S3Error(
@@ -50,7 +53,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
             "The Versioning element must be specified",
         )
     if status not in ("Enabled", "Suspended"):
-        raise S3Error(400, "MalformedXML", "The Status is Enabled or Suspended.")
+        raise malformed_xml("The Status is Enabled or Suspended.")
     text = status
 
     def edit(properties: BucketProperties) -> dict[str, str]:
@@ -75,6 +78,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, [])
 
 
+@operations.route("GET /bucket?versions", "ListBucketVersions")
 async def list_versions(store: S3Store, call: S3Call) -> Answer:
     """List all versions of the objects in a bucket, the newest first for each object."""
     query = call.query
@@ -84,11 +88,7 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
     if version_id:
         check_version_id(version_id)
         if not key:
-            raise S3Error(
-                400,
-                "InvalidArgument",
-                "A version-id marker cannot be specified without a key marker.",
-            )
+            raise invalid_argument("A version-id marker cannot be specified without a key marker.")
     encode, limit = name_encoder(call), call.number("max-keys", KEYS_MAX, KEYS_MAX)
     page = VersionPage(versions=(), prefixes=(), next=None)
     if limit:

@@ -5,12 +5,20 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from datetime import UTC, datetime
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 from dynamo.features.access.credentials import WrongSignature
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error, code_of
+from dynamo.features.s3.errors import (
+    DECLARATION,
+    XML,
+    S3Error,
+    code_of,
+    malformed_xml,
+    not_implemented,
+)
 from dynamo.http.errors import Answer, NotForS3, error_headers
 from dynamo.http.errors import answer_error as answer_in_json
 from dynamo.rest.conditional_requests import RangeNotSatisfiable
@@ -144,7 +152,7 @@ def child_text(parent: ElementTree.Element, name: str) -> str | None:
     """Return the text of a child element, or None if there is no such child."""
     child = parent.find(name)
     if child is not None and len(child):
-        raise S3Error(400, "MalformedXML", f"{name} has a text, but no elements of its own.")
+        raise malformed_xml(f"{name} has a text, but no elements of its own.")
     return None if child is None else child.text or ""
 
 
@@ -175,4 +183,18 @@ def refuse_others(parent: ElementTree.Element, *known: str) -> None:
     """Raise `S3Error` if an element has an unknown child, because nothing would obey it."""
     others = sorted({child.tag for child in parent} - set(known))
     if others:
-        raise S3Error(501, "NotImplemented", f"{others[0]} in a {parent.tag} is not supported.")
+        raise not_implemented(f"{others[0]} in a {parent.tag} is not supported.")
+
+
+def read_date(text: str, code: str) -> int:
+    """Return a date in ISO 8601 as milliseconds since the epoch.
+
+    Raise `S3Error` with this code if it is not valid.
+    """
+    try:
+        # XML allows only the form with hyphens, and Python also reads the one without.
+        moment = datetime.fromisoformat(text.strip() if "-" in text[:5] else "")
+        moment = moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+        return int(moment.timestamp() * 1000)
+    except (ValueError, OverflowError):
+        raise S3Error(400, code, "A date must have the format ISO 8601.") from None

@@ -8,10 +8,14 @@ from typing import Any
 from urllib.parse import unquote_to_bytes
 from xml.etree import ElementTree
 
+import attrs
+
+from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.feed.rules.listening import NOTIFICATION
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import invalid_argument
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
@@ -25,13 +29,17 @@ from dynamo.features.s3.xml import (
 from dynamo.features.webhooks.rules.notification import (
     EVENTS,
     EXPIRIES,
+    MADE_BY,
+    UPLOADED,
     EventRule,
     Notification,
     WebhookStart,
+    name_upload,
 )
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
+from dynamo.kernel.model.record import Version
 
 RULES_MAX = 100
 ID_CHARS_MAX = 255
@@ -49,44 +57,64 @@ _NEVER_SENT = re.compile(
 """Events of S3 and MinIO that this store does not send. `mc event add` asks for some by default."""
 
 
-async def get(store: S3Store, call: S3Call) -> Answer:
-    """Return the rules of a bucket."""
-    notification = Notification.decode(await read_configuration(store, call, NOTIFICATION))
-    return xml_answer(_ROOT, map(_write_rule, notification.rules))
+@attrs.frozen
+class Notifications:
+    """The operations of `?notification`, and the `EventHooks` of S3."""
 
+    webhooks: Collection[str]
+    """The names of the webhooks in this node's configuration."""
+    feed: Feed
 
-async def put(store: S3Store, call: S3Call) -> Answer:
-    """Replace the rules of a bucket. A new webhook gets all changes after the answer."""
-    call.access.require("configure", call.bucket)
-    root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
-    refuse_others(root, *_FORMS)
-    if len(root) > RULES_MAX:
-        raise _invalid(f"A bucket has at most {RULES_MAX} rules for events.")
-    rules = [_read_rule(each, store.new_id()) for each in root]
-    if len({rule.id for rule in rules}) < len(rules):
-        raise _invalid("Two rules have the same Id. Give each its own.")
-    if call.known_bucket.properties.conflicts != "latest":
-        _refuse_expiries(rules)
-    position = ""
-    if rules:
-        assert store.deliveries is not None
-        used = Notification.decode(call.known_bucket.properties.document(NOTIFICATION)).starts
-        _require_webhooks(rules, {*store.deliveries.kinds["webhook"].at_once, *used})
-        position = (await store.deliveries.feed.read(call.bucket, None)).next
-    start = WebhookStart(store.new_id()[:8], position, int(store.wall_clock() * 1000))
+    @property
+    def operations(self) -> Operations:
+        found = Operations()
+        found.route("GET /bucket?notification", "GetBucketNotification")(self.get)
+        found.route("PUT /bucket?notification", "PutBucketNotification")(self.put)
+        return found
 
-    def edit(properties: BucketProperties) -> dict[str, str]:
-        before = Notification.decode(properties.document(NOTIFICATION))
-        return {NOTIFICATION: before.with_rules(rules, start).encode()}
+    async def get(self, store: S3Store, call: S3Call) -> Answer:
+        """Return the rules of a bucket."""
+        notification = Notification.decode(read_configuration(call, NOTIFICATION))
+        return xml_answer(_ROOT, map(_write_rule, notification.rules))
 
-    await change_configuration(store, call, edit)
-    return Answer(200, [])
+    async def put(self, store: S3Store, call: S3Call) -> Answer:
+        """Replace the rules of a bucket. A new webhook gets all changes after the answer."""
+        call.access.require("configure", call.bucket)
+        root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
+        refuse_others(root, *_FORMS)
+        if len(root) > RULES_MAX:
+            raise invalid_argument(f"A bucket has at most {RULES_MAX} rules for events.")
+        rules = [_read_rule(each, store.new_id()) for each in root]
+        if len({rule.id for rule in rules}) < len(rules):
+            raise invalid_argument("Two rules have the same Id. Give each its own.")
+        if call.known_bucket.properties.conflicts != "latest":
+            _refuse_expiries(rules)
+        position = ""
+        if rules:
+            used = Notification.decode(call.known_bucket.properties.document(NOTIFICATION)).starts
+            _require_webhooks(rules, {*self.webhooks, *used})
+            position = (await self.feed.read(call.bucket, None)).next
+        start = WebhookStart(store.new_id()[:8], position, int(store.wall_clock() * 1000))
+
+        def edit(properties: BucketProperties) -> dict[str, str]:
+            before = Notification.decode(properties.document(NOTIFICATION))
+            return {NOTIFICATION: before.with_rules(rules, start).encode()}
+
+        await change_configuration(store, call, edit)
+        return Answer(200, [])
+
+    def meta_of_origin(self, call: S3Call, replaced: Version | None) -> dict[str, str]:
+        if not call.known_bucket.properties.document(NOTIFICATION):
+            return {}
+        # The feed sees only what is stored, and a webhook may ask for one kind of event.
+        meta = {MADE_BY: "Copy" if call.method == "PUT" else "Post"}
+        return meta if replaced is None else {UPLOADED: name_upload(replaced), **meta}
 
 
 def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
     for rule in rules:
         if rule.target not in known:
-            raise _invalid(
+            raise invalid_argument(
                 f"This node has no webhook named {rule.target!r}. An operator has to put it under "
                 "events.webhooks in the configuration of the nodes, and to restart them."
             )
@@ -96,7 +124,7 @@ def _refuse_expiries(rules: list[EventRule]) -> None:
     """Refuse a rule that only asks for expiries, in a bucket that cannot tell them from deletes."""
     for rule in rules:
         if not any(rule.is_for(event) for event in EVENTS if event not in EXPIRIES.values()):
-            raise _invalid(
+            raise invalid_argument(
                 "A bucket with siblings reports files that expire as s3:ObjectRemoved:Delete. "
                 "Use that event."
             )
@@ -107,18 +135,20 @@ def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
     require_only(entry, "Id", form, "Filter", repeated=("Event",))
     arn, rule_id = (child_text(entry, form) or "").strip(), child_text(entry, "Id") or spare_id
     if not _ARN.fullmatch(arn):
-        raise _invalid("Events go only to webhooks. Name one as arn:dynamo:sqs::NAME:webhook.")
+        raise invalid_argument(
+            "Events go only to webhooks. Name one as arn:dynamo:sqs::NAME:webhook."
+        )
     if len(rule_id) > ID_CHARS_MAX:
-        raise _invalid(f"The Id of a rule has at most {ID_CHARS_MAX} characters.")
+        raise invalid_argument(f"The Id of a rule has at most {ID_CHARS_MAX} characters.")
     events = tuple(dict.fromkeys((each.text or "").strip() for each in entry.findall("Event")))
     rule = EventRule(id=rule_id, form=form, arn=arn, events=events, **_read_filter(entry))
     offered = {f"s3:{name}" for each in EVENTS for name in (each, f"{each.partition(':')[0]}:*")}
     advice = "Use s3:ObjectCreated:* or s3:ObjectRemoved:*, which includes files that expire."
     for event in events:
         if event not in offered and not _NEVER_SENT.fullmatch(event):
-            raise _invalid(f"{event[:100]!r} is not an event. {advice}")
+            raise invalid_argument(f"{event[:100]!r} is not an event. {advice}")
     if offered.isdisjoint(events):
-        raise _invalid(f"A rule names no event that this store sends. {advice}")
+        raise invalid_argument(f"A rule names no event that this store sends. {advice}")
     return rule
 
 
@@ -133,11 +163,13 @@ def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
         require_only(each, "Name", "Value")
         name, value = (child_text(each, "Name") or "").lower(), child_text(each, "Value") or ""
         if name not in ("prefix", "suffix") or name in found:
-            raise _invalid("A filter has at most one prefix and one suffix, and nothing else.")
+            raise invalid_argument(
+                "A filter has at most one prefix and one suffix, and nothing else."
+            )
         if len(unquote_to_bytes(value)) > KEY_BYTES_MAX:
-            raise _invalid(f"A {name} has at most {KEY_BYTES_MAX} bytes, like a key.")
+            raise invalid_argument(f"A {name} has at most {KEY_BYTES_MAX} bytes, like a key.")
         if "*" in value:
-            raise _invalid(
+            raise invalid_argument(
                 f"A {name} takes no wildcard, so this rule would never fire. Leave the * out. If "
                 "the names do have a star, write it URL-encoded, as %2A."
             )
@@ -156,7 +188,3 @@ def _write_rule(rule: EventRule) -> str:
     if filters:
         parts.append(element("Filter", None, element("S3Key", None, *filters)))
     return element(f"{rule.form}Configuration", None, *parts)
-
-
-def _invalid(why: str) -> S3Error:
-    return S3Error(400, "InvalidArgument", why)

@@ -8,7 +8,8 @@ from urllib.parse import quote
 import pytest
 
 from dynamo.features.mirrors import replicator
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, StoreRefused
+from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
 from tests.support.sites import make_sites, settle
 
 

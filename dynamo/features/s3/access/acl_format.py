@@ -18,7 +18,7 @@ from dynamo.features.access.rules.acl import (
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
 from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_parts
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.http.errors import Answer
 
@@ -70,13 +70,11 @@ def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) ->
     named = [(call.header(name), permission) for name, permission in GRANTS.items()]
     grants = [(text, permission) for text, permission in named if text is not None]
     if canned is not None and grants:
-        raise S3Error(
-            400, "InvalidRequest", "Send either x-amz-acl or the x-amz-grant-* headers, not both."
-        )
+        raise invalid_request("Send either x-amz-acl or the x-amz-grant-* headers, not both.")
     if canned is not None:
         acl = canned_acl(canned, owner, bucket_owner)
         if acl is None:
-            raise S3Error(400, "InvalidArgument", f"There is no canned ACL {canned!r}.")
+            raise invalid_argument(f"There is no canned ACL {canned!r}.")
         return acl
     if not grants:
         return None
@@ -95,9 +93,7 @@ def _header_grantee(text: str, users: Users) -> str:
     kind, _, quoted = text.partition("=")
     kind, value = kind.strip().lower(), quoted.strip().removeprefix('"').removesuffix('"')
     if kind not in ("id", "uri", "emailaddress") or '"' in value:
-        raise S3Error(
-            400, "InvalidArgument", 'A grantee must be id="…", uri="…" or emailAddress="…".'
-        )
+        raise invalid_argument('A grantee must be id="…", uri="…" or emailAddress="…".')
     if kind == "uri":
         return _group(value)
     return find_user(users, value) if kind == "id" else find_by_email(users, value)
@@ -134,7 +130,7 @@ def _xml_grantee(grantee: ElementTree.Element, users: Users) -> str:
 
 def _group(uri: str) -> str:
     if uri not in _GROUPS:
-        raise S3Error(400, "InvalidArgument", f"There is no group {uri!r}.")
+        raise invalid_argument(f"There is no group {uri!r}.")
     return _GROUPS[uri]
 
 

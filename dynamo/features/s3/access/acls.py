@@ -25,17 +25,20 @@ from dynamo.features.s3.access.policies import check_ownership, refuse_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import change_stored, find_allowed
 from dynamo.features.s3.uploads import read_document
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
-_BODY_BYTES_MAX = 64 * 1024
 _OWNERS_ONLY = "bucket-owner-full-control"
 """The ACL that a request may ask for even if ACLs do not count."""
 
+operations = Operations()
 
+
+@operations.route("GET /bucket?acl", "GetBucketAcl")
 async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     """Return the ACL of a bucket."""
     call.access.require("GetBucketAcl", call.bucket)
@@ -45,6 +48,7 @@ async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     return acl_answer(acl, store.users)
 
 
+@operations.route("PUT /bucket?acl", "PutBucketAcl")
 async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace the ACL of a bucket."""
     call.access.require("PutBucketAcl", call.bucket)
@@ -81,7 +85,7 @@ def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[st
 
 async def _requested(store: S3Store, call: S3Call, owner: str, bucket_owner: str) -> Acl:
     """Return the ACL that a request sets, from its headers or its body."""
-    data = await read_document(store, call, _BODY_BYTES_MAX)
+    data = await read_document(store, call)
     if not has_acl_headers(call):
         return acl_of_body(data, owner, store.users)
     if data:
@@ -110,6 +114,7 @@ def _require_no_block(rules: BucketRules, acl: Acl) -> None:
         raise S3Error(403, "AccessDenied", "The bucket's public access block refuses public ACLs.")
 
 
+@operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)
 async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
     """Return the ACL of an object."""
     found, version = await find_allowed(store, call)
@@ -120,6 +125,7 @@ async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
     return answer
 
 
+@operations.route("PUT /bucket/key?acl", "PutObjectAcl", takes_version=True)
 async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
     """Replace the ACL of an object. Its owner stays."""
     found, version = await find_allowed(store, call)

@@ -19,8 +19,9 @@ from dynamo.features.access.rules.cors import (
     find_rule,
 )
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
-from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
@@ -29,7 +30,8 @@ from dynamo.http.errors import Answer
 from dynamo.http.request_head import FIELDS_MAX
 
 ID_MAX = 255
-_BODY_BYTES_MAX = 64 * 1024
+
+operations = Operations()
 
 
 async def preflight(store: S3Store, call: S3Call) -> Answer:
@@ -80,25 +82,28 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
         )
 
 
+@operations.route("GET /bucket?cors", "GetBucketCORS")
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Return the rules of a bucket."""
-    rules = decode_rules(await read_configuration(store, call, CORS))
+    rules = decode_rules(read_configuration(call, CORS))
     if not rules:
         raise S3Error(404, "NoSuchCORSConfiguration", "The bucket has no CORS rules.")
     return xml_answer("CORSConfiguration", (_rule_xml(rule) for rule in rules))
 
 
+@operations.route("PUT /bucket?cors", "PutBucketCORS")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Replace the rules of a bucket."""
-    root = parse(await read_document(store, call, _BODY_BYTES_MAX), "CORSConfiguration")
+    root = parse(await read_document(store, call), "CORSConfiguration")
     require_only(root, repeated=("CORSRule",))
     rules = [_read_rule(each) for each in root]
     if not 0 < len(rules) <= RULES_MAX:
-        raise _malformed(f"A bucket has 1 to {RULES_MAX} CORS rules.")
+        raise malformed_xml(f"A bucket has 1 to {RULES_MAX} CORS rules.")
     await change_configuration(store, call, {CORS: encode_rules(rules)})
     return Answer(200, [])
 
 
+@operations.route("DELETE /bucket?cors", "PutBucketCORS")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Delete the rules of a bucket."""
     await change_configuration(store, call, {CORS: ""})
@@ -119,26 +124,24 @@ def _read_rule(rule: ElementTree.Element) -> CorsRule:
     known = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
     others = {child.tag for child in rule} - known - {"MaxAgeSeconds"}
     if others:
-        raise _malformed(f"A CORSRule has no element {min(others)}.")
+        raise malformed_xml(f"A CORSRule has no element {min(others)}.")
     texts = {name: tuple(each.text or "" for each in rule.findall(name)) for name in known}
     if not texts["AllowedOrigin"] or not texts["AllowedMethod"]:
-        raise _malformed("A CORSRule needs an AllowedOrigin and an AllowedMethod.")
+        raise malformed_xml("A CORSRule needs an AllowedOrigin and an AllowedMethod.")
     for method in texts["AllowedMethod"]:
         if method not in METHODS:
-            raise S3Error(
-                400, "InvalidRequest", f"Found unsupported HTTP method in CORS config: {method!r}."
-            )
+            raise invalid_request(f"Found unsupported HTTP method in CORS config: {method!r}.")
     for name in ("AllowedOrigin", "AllowedHeader"):
         for pattern in texts[name]:
             if pattern.count("*") > 1:
-                raise S3Error(400, "InvalidRequest", f"{name} {pattern!r} has more than one *.")
+                raise invalid_request(f"{name} {pattern!r} has more than one *.")
     if any("*" in name for name in texts["ExposeHeader"]):
-        raise S3Error(400, "InvalidRequest", "ExposeHeader cannot contain a *.")
+        raise invalid_request("ExposeHeader cannot contain a *.")
     if len("".join(texts["ID"])) > ID_MAX:
-        raise S3Error(400, "InvalidRequest", f"The ID of a rule has at most {ID_MAX} characters.")
+        raise invalid_request(f"The ID of a rule has at most {ID_MAX} characters.")
     age = child_text(rule, "MaxAgeSeconds")
     if age is not None and not (age.isascii() and age.isdigit() and len(age) < 10):
-        raise _malformed("MaxAgeSeconds must be a number.")
+        raise malformed_xml("MaxAgeSeconds must be a number.")
     return CorsRule(
         origins=texts["AllowedOrigin"],
         methods=texts["AllowedMethod"],
@@ -163,7 +166,7 @@ def _rule_xml(rule: CorsRule) -> str:
     return element("CORSRule", None, *parts)
 
 
-def _encoded(rule: CorsRule, origin: str) -> list[tuple[bytes, bytes]]:
+def _encoded(rule: CorsRule, origin: str) -> Headers:
     return [(name.encode(), value.encode()) for name, value in rule.response_headers(origin)]
 
 
@@ -173,7 +176,3 @@ def _incomplete(detail: str) -> S3Error:
 
 def _forbidden(detail: str) -> S3Error:
     return S3Error(403, "AccessForbidden", f"CORSResponse: {detail}")
-
-
-def _malformed(detail: str) -> S3Error:
-    return S3Error(400, "MalformedXML", detail)

@@ -18,7 +18,8 @@ from dynamo.features.access.rules.bucket_rules import (
 )
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, malformed_xml
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
@@ -26,7 +27,6 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.text.text import BadText, decode_text
 
-_BODY_BYTES_MAX = 64 * 1024
 _OPTIONS = {
     "BlockPublicAcls": "block_public_acls",
     "IgnorePublicAcls": "ignore_public_acls",
@@ -35,20 +35,24 @@ _OPTIONS = {
 }
 """Elements of a public access block, and the fields that store them."""
 
+operations = Operations()
 
+
+@operations.route("GET /bucket?policy", "GetBucketPolicy")
 async def get_policy(store: S3Store, call: S3Call) -> Answer:
     """Return the policy of a bucket as it was sent."""
-    text = await read_configuration(store, call, POLICY)
+    text = read_configuration(call, POLICY)
     if not text:
         raise S3Error(404, "NoSuchBucketPolicy", "The bucket has no policy.")
     return Answer(200, [(b"Content-Type", b"application/json")], text.encode())
 
 
+@operations.route("PUT /bucket?policy", "PutBucketPolicy")
 async def put_policy(store: S3Store, call: S3Call) -> Answer:
     """Replace the policy of a bucket. A policy that is not fully understood is refused."""
     call.access.require("PutBucketPolicy", call.bucket)
     try:
-        text = decode_text(await read_document(store, call, _BODY_BYTES_MAX))
+        text = decode_text(await read_document(store, call))
     except BadText as error:
         raise S3Error(400, "MalformedPolicy", f"The policy {error}.") from None
     if (size := len(text.encode())) > POLICY_BYTES_MAX:
@@ -80,12 +84,14 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
     return Answer(204, [])
 
 
+@operations.route("DELETE /bucket?policy", "DeleteBucketPolicy")
 async def delete_policy(store: S3Store, call: S3Call) -> Answer:
     """Delete the policy of a bucket."""
     await change_configuration(store, call, {POLICY: ""})
     return Answer(204, [])
 
 
+@operations.route("GET /bucket?policyStatus", "GetBucketPolicyStatus")
 async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket gives something to everybody, by its policy or in another way."""
     call.access.require("GetBucketPolicyStatus", call.bucket)
@@ -94,9 +100,10 @@ async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
     return xml_answer("PolicyStatus", (element("IsPublic", is_public),))
 
 
+@operations.route("GET /bucket?publicAccessBlock", "GetBucketPublicAccessBlock")
 async def get_block(store: S3Store, call: S3Call) -> Answer:
     """Return the public access block of a bucket."""
-    text = await read_configuration(store, call, BLOCK)
+    text = read_configuration(call, BLOCK)
     if not text:
         raise S3Error(
             404, "NoSuchPublicAccessBlockConfiguration", "The bucket has no public access block."
@@ -106,30 +113,33 @@ async def get_block(store: S3Store, call: S3Call) -> Answer:
     return xml_answer("PublicAccessBlockConfiguration", elements)
 
 
+@operations.route("PUT /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
 async def put_block(store: S3Store, call: S3Call) -> Answer:
     """Replace the public access block of a bucket."""
-    body = await read_document(store, call, _BODY_BYTES_MAX)
+    body = await read_document(store, call)
     root = parse(body, "PublicAccessBlockConfiguration")
     found = {}
     for child in root:
         value = (child.text or "").strip().lower()
         if child.tag not in _OPTIONS or value not in ("true", "false"):
-            raise S3Error(400, "MalformedXML", f"The element {child.tag} is not valid.")
+            raise malformed_xml(f"The element {child.tag} is not valid.")
         found[_OPTIONS[child.tag]] = value == "true"
     text = msgspec.json.encode(PublicAccessBlock(**found)).decode()
     await change_configuration(store, call, {BLOCK: text})
     return Answer(200, [])
 
 
+@operations.route("DELETE /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
 async def delete_block(store: S3Store, call: S3Call) -> Answer:
     """Delete the public access block of a bucket."""
     await change_configuration(store, call, {BLOCK: ""})
     return Answer(204, [])
 
 
+@operations.route("GET /bucket?ownershipControls", "GetBucketOwnershipControls")
 async def get_ownership(store: S3Store, call: S3Call) -> Answer:
     """Return who owns the objects that other users upload into a bucket."""
-    text = await read_configuration(store, call, OWNERSHIP)
+    text = read_configuration(call, OWNERSHIP)
     if not text:
         raise S3Error(
             404, "OwnershipControlsNotFoundError", "The bucket has no ownership controls."
@@ -138,12 +148,13 @@ async def get_ownership(store: S3Store, call: S3Call) -> Answer:
     return xml_answer("OwnershipControls", (rule,))
 
 
+@operations.route("PUT /bucket?ownershipControls", "PutBucketOwnershipControls")
 async def put_ownership(store: S3Store, call: S3Call) -> Answer:
     """Choose who owns the objects that other users upload, and if ACLs count."""
-    root = parse(await read_document(store, call, _BODY_BYTES_MAX), "OwnershipControls")
+    root = parse(await read_document(store, call), "OwnershipControls")
     rules = root.findall("Rule")
     if len(rules) != 1:
-        raise S3Error(400, "MalformedXML", "Send one Rule.")
+        raise malformed_xml("Send one Rule.")
     wanted = check_ownership(child_text(rules[0], "ObjectOwnership") or "")
 
     def edit(properties: BucketProperties) -> dict[str, str]:
@@ -155,6 +166,7 @@ async def put_ownership(store: S3Store, call: S3Call) -> Answer:
     return Answer(200, [])
 
 
+@operations.route("DELETE /bucket?ownershipControls", "PutBucketOwnershipControls")
 async def delete_ownership(store: S3Store, call: S3Call) -> Answer:
     """Delete the ownership controls. Objects then belong to the users who upload them."""
     await change_configuration(store, call, {OWNERSHIP: ""})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dynamo.features.access.rules.entries import StoredKey
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument
 from dynamo.features.s3.xml import element
 
 Users = Mapping[str, StoredKey]
@@ -27,7 +27,7 @@ def find_user(users: Users, user_id: str) -> str:
     if user_id == NOBODY:
         return ""
     if user_id not in users:
-        raise S3Error(400, "InvalidArgument", f"There is no user with the id {user_id!r}.")
+        raise invalid_argument(f"There is no user with the id {user_id!r}.")
     return user_id
 
 

@@ -15,7 +15,6 @@ import attrs
 
 from dynamo.errors import NoSuchFile, PreconditionFailed
 from dynamo.features.encryption.service import default_key
-from dynamo.features.lifecycle.s3_operations import abort_headers, expiration_headers
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import (
     DEFAULT,
@@ -28,7 +27,7 @@ from dynamo.features.s3.checksums import (
 )
 from dynamo.features.s3.copying import checksum_elements
 from dynamo.features.s3.encryption import encryption_headers, read_key
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
 from dynamo.features.s3.multipart.parts import require_customer_key
 from dynamo.features.s3.multipart.pending import (
     CHECKSUM_META,
@@ -42,6 +41,7 @@ from dynamo.features.s3.multipart.pending import (
 from dynamo.features.s3.multipart.rights import require_beginning, require_going_on
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import (
     READS,
     WRITES,
@@ -84,6 +84,8 @@ _BODY_BYTES_MAX = 4 * 1024 * 1024
 _MARKS_OF_PART = 30
 """As many tags and attributes describe a part that is listed with several checksums."""
 
+operations = Operations()
+
 
 @attrs.frozen
 class _ListedPart:
@@ -95,6 +97,7 @@ class _ListedPart:
     """Checksums by algorithm, in base64."""
 
 
+@operations.route("POST /bucket/key?uploads", "PutObject")
 async def create(store: S3Store, call: S3Call) -> Answer:
     """Begin an upload.
 
@@ -133,7 +136,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         element("UploadId", upload_id),
     )
     answer = xml_answer("InitiateMultipartUploadResult", elements)
-    answer.headers.extend(abort_headers(bucket.properties, call.key, begun_ms))
+    answer.headers.extend(store.expiry.of_upload(bucket.properties, call.key, begun_ms))
     if chosen is not None:
         answer.headers.append((b"X-Amz-Checksum-Algorithm", chosen[0].upper().encode()))
         answer.headers.append((b"X-Amz-Checksum-Type", chosen[1].encode()))
@@ -164,7 +167,7 @@ def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
     name, kind = call.header("x-amz-checksum-algorithm"), call.header("x-amz-checksum-type")
     if name is None:
         if kind is not None:
-            raise _invalid("x-amz-checksum-type needs x-amz-checksum-algorithm as well.")
+            raise invalid_request("x-amz-checksum-type needs x-amz-checksum-algorithm as well.")
         return None
     algorithm = read_algorithm(name)
     if kind is None:
@@ -172,9 +175,12 @@ def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
     for known in get_args(ChecksumType):
         if kind == known and can_join(algorithm, known):
             return algorithm, known
-    raise _invalid(f"The checksum type {kind} cannot be used with the algorithm {algorithm}.")
+    raise invalid_request(
+        f"The checksum type {kind} cannot be used with the algorithm {algorithm}."
+    )
 
 
+@operations.route("POST /bucket/key?uploadId", "PutObject")
 async def complete(store: S3Store, call: S3Call) -> Answer:
     """Make the object from the parts that the body lists.
 
@@ -273,6 +279,7 @@ def _attempt_of(upload: PendingUpload) -> Attempt:
     return Attempt(hashlib.blake2b(upload.id.encode(), digest_size=RETRY_KEY_BYTES).digest())
 
 
+@operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload")
 async def abort(store: S3Store, call: S3Call) -> Answer:
     """Delete an upload and its parts.
 
@@ -296,7 +303,7 @@ def read_parts(data: bytes) -> list[_ListedPart]:
     root = parse(data, "CompleteMultipartUpload", marks_max=PARTS_MAX * _MARKS_OF_PART)
     asked = [_read_listed_part(each) for each in root.findall("Part")]
     if not asked:
-        raise S3Error(400, "MalformedXML", "List at least one part.")
+        raise malformed_xml("List at least one part.")
     if any(later.number <= earlier.number for earlier, later in pairwise(asked)):
         raise S3Error(400, "InvalidPartOrder", "The parts must be listed by ascending numbers.")
     return asked
@@ -305,7 +312,7 @@ def read_parts(data: bytes) -> list[_ListedPart]:
 def _read_listed_part(part: ElementTree.Element) -> _ListedPart:
     number = (child_text(part, "PartNumber") or "").strip()
     if _NUMBER.fullmatch(number) is None or not 1 <= int(number) <= PARTS_MAX:
-        raise S3Error(400, "MalformedXML", f"Each part has a PartNumber from 1 to {PARTS_MAX}.")
+        raise malformed_xml(f"Each part has a PartNumber from 1 to {PARTS_MAX}.")
     texts = {name: child_text(part, f"Checksum{name.upper()}") for name in SIZES}
     checksums = {name: value.strip() for name, value in texts.items() if value}
     return _ListedPart(int(number), (child_text(part, "ETag") or "").strip().strip('"'), checksums)
@@ -330,7 +337,7 @@ def _check_part(
         )
     chosen = upload.chosen_checksum
     if chosen is not None and chosen[1] == "COMPOSITE" and chosen[0] not in asked.checksums:
-        raise _invalid(
+        raise invalid_request(
             f"The upload began with the checksum {chosen[0]}, so list it for each part. It is "
             f"missing for part {asked.number}."
         )
@@ -354,11 +361,11 @@ def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) 
     algorithm, kind = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
     asked = call.header("x-amz-checksum-type")
     if asked not in (None, kind):
-        raise _invalid(f"The upload began with the checksum type {kind}, not {asked}.")
+        raise invalid_request(f"The upload began with the checksum type {kind}, not {asked}.")
     made = joint_checksum(algorithm, kind, [(part.checksum, part.size) for part in parts])
     for name, value in claimed_checksums(call.fields).items():
         if name != algorithm:
-            raise _invalid(f"The upload has the checksum {algorithm}, not {name}.")
+            raise invalid_request(f"The upload has the checksum {algorithm}, not {name}.")
         if value.partition("-")[0] != made.partition("-")[0]:
             raise S3Error(400, "BadDigest", f"The {name.upper()} is not that of the object.")
     return algorithm, made
@@ -368,7 +375,9 @@ def _check_size(call: S3Call, size: int) -> None:
     """Raise `S3Error` if the client expects the object to have another size."""
     expected = call.header("x-amz-mp-object-size")
     if expected is not None and expected.strip() != str(size):
-        raise _invalid(f"The parts have {size} bytes, but x-amz-mp-object-size is {expected}.")
+        raise invalid_request(
+            f"The parts have {size} bytes, but x-amz-mp-object-size is {expected}."
+        )
 
 
 async def _find_upload_or_object(store: S3Store, call: S3Call) -> Version:
@@ -429,9 +438,5 @@ async def _completion_answer(
     answer = xml_answer("CompleteMultipartUploadResult", elements)
     answer.headers.extend(encryption_headers(call, made))
     answer.headers.extend(new_version_headers(version_id))
-    answer.headers.extend(expiration_headers(bucket.properties, call.key, made))
+    answer.headers.extend(store.expiry.of_object(bucket.properties, call.key, made))
     return answer
-
-
-def _invalid(detail: str) -> S3Error:
-    return S3Error(400, "InvalidRequest", detail)

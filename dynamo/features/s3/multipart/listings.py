@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from dynamo.features.lifecycle.s3_operations import abort_headers
 from dynamo.features.s3.access.owners import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.listing import form_elements, group_elements, name_encoder
@@ -15,6 +14,7 @@ from dynamo.features.s3.multipart.pending import (
     read_choice,
 )
 from dynamo.features.s3.multipart.stored_parts import find_parts
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
@@ -29,7 +29,10 @@ _LIST_MAX = 1000
 _NUMBER_MAX = 2**31 - 1
 _STORAGE_CLASS = element("StorageClass", "STANDARD")
 
+operations = Operations()
 
+
+@operations.route("GET /bucket/key?uploadId", "ListMultipartUploadParts")
 async def list_parts(store: S3Store, call: S3Call) -> Answer:
     """List the parts that were uploaded so far."""
     call.access.require("write", call.bucket, call.key)
@@ -61,7 +64,7 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
     answer = xml_answer("ListPartsResult", elements)
     bucket = call.known_bucket
     begun_ms = wall_ms_of(upload.version.stamp)
-    answer.headers.extend(abort_headers(bucket.properties, call.key, begun_ms))
+    answer.headers.extend(store.expiry.of_upload(bucket.properties, call.key, begun_ms))
     return answer
 
 
@@ -92,6 +95,7 @@ def _number(part: ListEntry) -> int:
     return int(part.key[-5:])
 
 
+@operations.route("GET /bucket?uploads", "ListBucketMultipartUploads")
 async def list_uploads(store: S3Store, call: S3Call) -> Answer:
     """List the uploads of a bucket that are not complete."""
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")

@@ -18,7 +18,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
 from dynamo.features.s3.copying import copied, read_source, source_headers, source_key
 from dynamo.features.s3.encryption import read_customer_key
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.multipart.pending import (
     NONCE_META,
     PendingUpload,
@@ -28,6 +28,7 @@ from dynamo.features.s3.multipart.pending import (
 from dynamo.features.s3.multipart.rights import require_going_on
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, find_parts
 from dynamo.features.s3.objects import written_headers
+from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_upload
 from dynamo.http.errors import Answer
@@ -40,7 +41,10 @@ from dynamo.rest.parameters import read_attempt
 
 _RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
 
+operations = Operations()
 
+
+@operations.route("PUT /bucket/key?partNumber&uploadId", "PutObject")
 async def put_part(store: S3Store, call: S3Call) -> Answer:
     """Store one part. A part that is sent again replaces the earlier one."""
 
@@ -50,9 +54,7 @@ async def put_part(store: S3Store, call: S3Call) -> Answer:
     await require_going_on(call, find, makes_object=False)
     number = call.number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
-        raise S3Error(
-            400, "InvalidArgument", f"The part number must be a whole number from 1 to {PARTS_MAX}."
-        )
+        raise invalid_argument(f"The part number must be a whole number from 1 to {PARTS_MAX}.")
     upload = await find_upload(store, call)
     if b"x-amz-copy-source" in call.fields:
         return await _copy_part(store, call, upload, number)
@@ -93,7 +95,7 @@ async def _store(
     await _require_fit(store, upload, number, part.body.length or 0)
     meta, encrypt = {}, None
     if KEY_META in upload.version.meta:
-        content_key = store.coordinator.encryption.content_key(upload.version, part.key)
+        content_key = store.encryption.content_key(upload.version, part.key)
         # Parts share a key, so each needs a nonce of its own, also one that is sent again.
         nonce = os.urandom(NONCE_BYTES)
         encrypt = crypt_from(content_key, nonce)
@@ -132,18 +134,14 @@ def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes 
     """
     customer_key = read_customer_key(call)
     if (customer_key is not None) != (key_kind(upload.version) == "customer"):
-        raise S3Error(
-            400,
-            "InvalidRequest",
-            "Send a customer key with each part if the upload began with one, and else with none.",
+        raise invalid_request(
+            "Send a customer key with each part if the upload began with one, and else with none."
         )
     if customer_key is not None:
         try:
-            store.coordinator.encryption.content_key(upload.version, customer_key)
+            store.encryption.content_key(upload.version, customer_key)
         except CallersFault:
-            raise S3Error(
-                400, "InvalidRequest", "The upload began with another customer key."
-            ) from None
+            raise invalid_request("The upload began with another customer key.") from None
     return customer_key
 
 
@@ -152,10 +150,8 @@ def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
     chosen = upload.chosen_checksum
     for algorithm in claimed_checksums(call.fields):
         if chosen is not None and algorithm != chosen[0]:
-            raise S3Error(
-                400,
-                "InvalidRequest",
-                f"The upload began with the checksum {chosen[0]}, but the part has {algorithm}.",
+            raise invalid_request(
+                f"The upload began with the checksum {chosen[0]}, but the part has {algorithm}."
             )
 
 
@@ -167,13 +163,9 @@ def _source_range(call: S3Call, size: int) -> tuple[int, int]:
     found = _RANGE.fullmatch(asked)
     first, last = (int(found[1]), int(found[2])) if found else (1, 0)
     if first > last:
-        raise S3Error(
-            400, "InvalidArgument", "x-amz-copy-source-range must have the form bytes=FIRST-LAST."
-        )
+        raise invalid_argument("x-amz-copy-source-range must have the form bytes=FIRST-LAST.")
     if first >= size:
-        raise S3Error(
-            400, "InvalidRequest", f"The range lies outside the source, which has {size} bytes."
-        )
+        raise invalid_request(f"The range lies outside the source, which has {size} bytes.")
     if last >= size:
         raise S3Error(
             400, "InvalidRange", f"The range ends outside the source, which has {size} bytes."
