@@ -6,8 +6,8 @@ from random import Random
 
 import attrs
 import pytest
-from dynamo.features.mirrors.rules.audit_findings import HELD_MAX, Findings
 
+from dynamo.features.mirrors.rules.audit_findings import HELD_MAX, Findings
 from dynamo.features.mirrors.rules.last_copies import (
     SPOTS_MAX,
     BlindSpot,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from dynamo.features.tags.rules import InvalidTags, decode_tags, encode_tags
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +15,7 @@ from dynamo.features.object_lock.rules import (
     retention_of,
     why_locked,
 )
+from dynamo.features.tags.rules import InvalidTags, decode_tags, encode_tags
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.notes import RETENTION
