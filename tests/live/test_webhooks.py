@@ -18,7 +18,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from dynamo.config.client_certificates import client_authorities, issue
-from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from tests.support.fork_server import die_with_parent
 from tests.support.processes import ROOT, Cluster, free_ports, until
@@ -85,11 +85,11 @@ async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> No
     options = PrivateCertificate.loadPEM(issued.certificate + issued.key).options()
     server = reactor.listenSSL(0, Site(page), options, interface="127.0.0.1")
     own: list[tuple[str, int]] = []
-    outbound, port = Outbound(reactor, lambda: own), server.getHost().port
+    http, port = HttpClients(reactor, lambda: own), server.getHost().port
     right, wrong = (client_authorities([each], "c").decode() for each in ("secret", "other"))
 
     def ask(host: str, ca: str, body: bytes = b""):
-        return outbound.make_client(f"https://{host}:{port}", ca=ca).request(b"GET", b"/", {}, body)
+        return http.make_client(f"https://{host}:{port}", ca=ca).request(b"GET", b"/", {}, body)
 
     try:
         assert (await ask("localhost", wrong + right, bytes(3_000_000))).body == b"hi"
@@ -104,5 +104,5 @@ async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> No
         with pytest.raises(DeliveryFailed, match="is a port of this cluster"):
             await ask("localhost", right)
     finally:
-        outbound.close()
+        http.close()
         await server.stopListening()

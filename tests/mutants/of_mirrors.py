@@ -14,7 +14,7 @@ MUTANTS = (
         "mirror-has-no-blind-spots",
         "A mirror replaces every copy of its own that is older than the original.",
         (),
-        (Edit(f"{RULES}:Caution._weigh_ours", "0 < spot.after_ms < written_ms", "False"),),
+        (Edit(f"{RULES}:OverwriteGuard._weigh_ours", "0 < spot.after_ms < written_ms", "False"),),
     ),
     Mutant(
         "mirror-overwrites-foreign-copies",
@@ -22,7 +22,9 @@ MUTANTS = (
         (),
         (
             Edit(
-                f"{RULES}:Caution.rule", 'self.is_repair and risk == "foreign"', 'risk == "foreign"'
+                f"{RULES}:OverwriteGuard.rule",
+                'self.is_repair and risk == "foreign"',
+                'risk == "foreign"',
             ),
         ),
     ),
@@ -32,7 +34,7 @@ MUTANTS = (
         (),
         (
             Edit(
-                "dynamo.features.mirrors.stored_state:MirrorMemory._save_announced",
+                "dynamo.features.mirrors.stored_state:StoredState._save_announced",
                 'self._save("sent", until_ms)',
                 'self._save("sent", 1)',
             ),

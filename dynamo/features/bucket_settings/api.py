@@ -1,15 +1,12 @@
 """The settings of a bucket that S3 clients set too: versioning, expiry, CORS and encryption.
 
-Each setting needs the right that S3 asks for it. Lifecycle rules that `expiry` and `old_versions`
-cannot express are shown as `other_rules`, and stay as they are.
+Each setting needs the right that S3 asks for it.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
-from itertools import count
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import attrs
 import msgspec
@@ -19,12 +16,13 @@ from dynamo.errors import BadRequest, Replaced, SettingsFull
 from dynamo.features.access.rules import cors
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.cors import CorsRule
-from dynamo.features.lifecycle.rules import (
-    LIFECYCLE,
-    Filter,
-    LifecycleRule,
-    decode_rules,
-    encode_rules,
+from dynamo.features.lifecycle.settings import (
+    ExpiryRule,
+    KeptVersions,
+    NewExpiry,
+    NewOldVersions,
+    change_rules,
+    describe_rules,
 )
 from dynamo.features.versioning.api import Versioning, bucket_name, versioning_word
 from dynamo.features.versioning.rules.file_versions import versioning_of
@@ -36,14 +34,9 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
-from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
-from dynamo.text.values import DAYS
-
-RULES_MAX = 1000
-XML_TEXT = re.compile(r"[^\x00-\x08\x0b\x0c\x0e-\x1f]*")
 
 _ACTIONS = {
     "versioning": "BucketVersioning",
@@ -54,28 +47,11 @@ _ACTIONS = {
 }
 """The name that each setting has in bucket policies, behind `Get` or `Put`."""
 
-_Days = Annotated[int, Meta(ge=1, le=2**31 - 1), DAYS]
-
-
-class _OldVersions(msgspec.Struct, forbid_unknown_fields=True):
-    days: _Days
-    """Days for which a version stays after it was replaced or deleted."""
-
-    kept: Annotated[int, Meta(ge=1, le=100)] | None = None
-    """Old versions of each file that stay however old they are."""
-
-
-class _Expiry(msgspec.Struct, forbid_unknown_fields=True):
-    days: _Days
-    prefix: Annotated[str, Meta(max_length=KEY_BYTES_MAX)] = ""
-
 
 class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
     """A rule in which a misspelt field is refused."""
 
 
-_OLD = 'a rule like {"days": 30}, with days from 1 on and perhaps "kept" from 1 to 100'
-_EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with days from 1 on'
 _CORS = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
 
 
@@ -83,8 +59,8 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     """Settings of a bucket. Those that are left out stay as they are."""
 
     versioning: Literal["on", "paused", "off"] | UnsetType = UNSET
-    old_versions: Annotated[_OldVersions, Meta(description=_OLD)] | UnsetType | None = UNSET
-    expiry: Annotated[list[_Expiry], Meta(description=_EXPIRY)] | UnsetType = UNSET
+    old_versions: NewOldVersions | UnsetType | None = UNSET
+    expiry: NewExpiry | UnsetType = UNSET
     cors: Annotated[list[_NewCorsRule], Meta(description=_CORS)] | UnsetType = UNSET
     encryption: bool | UnsetType = UNSET
 
@@ -94,8 +70,7 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
         if self.versioning is not UNSET:
             texts[VERSIONING] = _versioning_text(self.versioning, properties)
         if self.old_versions is not UNSET or self.expiry is not UNSET:
-            rules = self._change_rules(decode_rules(properties.document(LIFECYCLE)))
-            texts[LIFECYCLE] = encode_rules(rules) if rules else ""
+            texts |= change_rules(properties, self.old_versions, self.expiry)
         if self.cors is not UNSET:
             _check_cors(self.cors)
             texts[cors.CORS] = cors.encode_rules(self.cors) if self.cors else ""
@@ -104,49 +79,15 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
         # A document that stays keeps its stamp, which `latest_null` uses.
         return {name: text for name, text in texts.items() if text != properties.document(name)}
 
-    def _change_rules(self, present: Sequence[LifecycleRule]) -> list[LifecycleRule]:
-        rules = list(present)
-        if self.old_versions is not UNSET:
-            before = _rule_of_old_versions(rules)
-            rules = [rule for rule in rules if rule is not before]
-            if self.old_versions is not None:
-                days, kept = self.old_versions.days, self.old_versions.kept
-                base = before or _new_rule("old-versions", rules, "", removes_markers=True)
-                rules.append(
-                    msgspec.structs.replace(base, noncurrent_days=days, noncurrent_kept=kept)
-                )
-        if self.expiry is not UNSET:
-            if len(self.expiry) > RULES_MAX:
-                raise _bad(f"A bucket has at most {RULES_MAX} rules.")
-            if not XML_TEXT.fullmatch("".join(each.prefix for each in self.expiry)):
-                raise _bad("A prefix has a control character, which S3 clients could not read.")
-            rules = [r for r in rules if not _is_expiry(r) or _expiry_of(r) in self.expiry]
-            known = [_expiry_of(rule) for rule in rules if _is_expiry(rule)]
-            for each in (each for each in self.expiry if each not in known):
-                rules.append(_new_rule("expiry", rules, each.prefix, days=each.days))
-        if len(rules) > RULES_MAX:
-            raise _bad(f"A bucket has at most {RULES_MAX} rules.")
-        return rules
-
-
-class _ExpiryRule(msgspec.Struct):
-    days: int
-    prefix: str
-
-
-class _KeptVersions(msgspec.Struct):
-    days: int | None
-    kept: int | None
-
 
 class _Settings(msgspec.Struct):
     """The settings of a bucket. The answer to a change has only those that the change names."""
 
     versioning: Versioning | UnsetType = UNSET
-    old_versions: _KeptVersions | UnsetType | None = UNSET
+    old_versions: KeptVersions | UnsetType | None = UNSET
     """How long old versions stay, None for ever."""
 
-    expiry: list[_ExpiryRule] | UnsetType = UNSET
+    expiry: list[ExpiryRule] | UnsetType = UNSET
     other_rules: list[str] | UnsetType = UNSET
     """The ids of lifecycle rules that `expiry` and `old_versions` cannot express."""
 
@@ -207,16 +148,12 @@ class SettingsApi:
 
 def _settings_json(bucket: Bucket) -> _Settings:
     properties, access = bucket.properties, rules_of(bucket)
-    rules = decode_rules(properties.document(LIFECYCLE))
-    old = _rule_of_old_versions(rules)
-    expiry = (_expiry_of(rule) for rule in rules if _is_expiry(rule))
+    old_versions, expiry, other_rules = describe_rules(properties)
     return _Settings(
         versioning=versioning_word(properties),
-        old_versions=None
-        if old is None
-        else _KeptVersions(old.noncurrent_days, old.noncurrent_kept),
-        expiry=[_ExpiryRule(each.days, each.prefix) for each in expiry],
-        other_rules=[rule.id for rule in rules if rule is not old and not _is_expiry(rule)],
+        old_versions=old_versions,
+        expiry=expiry,
+        other_rules=other_rules,
         cors=cors.decode_rules(properties.document(cors.CORS)),
         encryption=bool(properties.document(ENCRYPTION)),
         locks=can_lock(properties),
@@ -238,34 +175,6 @@ def _versioning_text(wanted: str, properties: BucketProperties) -> str:
         raise _bad("Files in this bucket can be locked, so its versioning stays on.")
     # Old versions stay, so versioning that was on once is only paused.
     return "Suspended" if versioning_of(properties) else ""
-
-
-def _new_rule(name: str, rules: Sequence[LifecycleRule], prefix: str, **does: Any) -> LifecycleRule:
-    """Return a rule with an id that none of `rules` has."""
-    taken = {rule.id for rule in rules}
-    free = next(f"{name}-{number}" for number in count(1) if f"{name}-{number}" not in taken)
-    return LifecycleRule(free, True, Filter(prefix=prefix), **does)
-
-
-def _only_does(rule: LifecycleRule, *fields: str) -> bool:
-    """Return True if a rule is enabled, chooses files by a prefix, and has no other fields set."""
-    chosen = Filter(prefix=rule.filter.prefix, form=rule.filter.form)
-    return rule == LifecycleRule(rule.id, True, chosen, **{f: getattr(rule, f) for f in fields})
-
-
-def _is_expiry(rule: LifecycleRule) -> bool:
-    return rule.days is not None and _only_does(rule, "days")
-
-
-def _expiry_of(rule: LifecycleRule) -> _Expiry:
-    return _Expiry(rule.days or 0, rule.filter.prefix or "")
-
-
-def _rule_of_old_versions(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:
-    """Return the first rule that only removes old versions, and does so for all files."""
-    fields = ("noncurrent_days", "noncurrent_kept", "removes_markers")
-    found = (r for r in rules if r.noncurrent_days and not r.filter.prefix)
-    return next((rule for rule in found if _only_does(rule, *fields)), None)
 
 
 def _check_cors(rules: Sequence[cors.CorsRule]) -> None:

@@ -1,1 +1,1 @@
-"""The followers of feeds, which send changes to webhooks and to other stores."""
+"""The workers of feeds, which send changes to webhooks and to other stores."""

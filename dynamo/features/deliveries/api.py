@@ -52,7 +52,9 @@ class DeliveriesApi:
 
 def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
     """Yield the metrics of the deliveries that this member runs, by target."""
-    own: dict[tuple[str, str], list[DeliveryStatus]] = {target: [] for target in deliveries.turns}
+    own: dict[tuple[str, str], list[DeliveryStatus]] = {
+        target: [] for target in deliveries.schedulers
+    }
     for status in deliveries.describe_own():
         own[status.kind, status.target].append(status)
 
@@ -60,9 +62,9 @@ def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
         values = {at: join([0, *(getattr(x, field) for x in found)]) for at, found in own.items()}
         return Gauge(name, values, _LABELS)
 
-    turns = deliveries.turns.items()
-    yield Gauge("delivered_changes", {at: x.sent for at, x in turns}, _LABELS, counter=True)
-    yield Gauge("delivery_failures", {at: x.failed for at, x in turns}, _LABELS, counter=True)
+    schedulers = deliveries.schedulers.items()
+    yield Gauge("delivered_changes", {at: x.sent for at, x in schedulers}, _LABELS, counter=True)
+    yield Gauge("delivery_failures", {at: x.failed for at, x in schedulers}, _LABELS, counter=True)
     yield gauge("delivery_waiting_changes", sum, "waiting")
     yield gauge("delivery_refused_files", sum, "refused")
     yield gauge("delivery_behind_seconds", max, "behind_s")

@@ -14,7 +14,7 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-class RunningWork(dict[Deferred[Any], None]):
+class CoroutineGroup(dict[Deferred[Any], None]):
     """The Deferreds that have not fired yet, in the order of their beginnings."""
 
     def begin(self, work: Coroutine[Any, Any, None]) -> None:

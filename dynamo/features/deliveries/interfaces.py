@@ -1,4 +1,4 @@
-"""The interfaces through which a follower reaches a webhook or another store."""
+"""The interfaces through which a worker reaches a webhook or another store."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dynamo.kernel.model.bucket import Bucket
 class DeliveryFailed(Unavailable):
     """A try that a target has not accepted. The text is a sentence for people, without secrets.
 
-    `is_down` is True if other files would fail as well. The follower then makes longer pauses.
+    `is_down` is True if other files would fail as well. The worker then makes longer pauses.
     """
 
     code = "delivery_failed"
@@ -84,7 +84,7 @@ class ChangeSender(Protocol):
 
 @runtime_checkable
 class AuditingSender(ChangeSender, Protocol):
-    """A sender that can find out what its target lacks. So its follower may forget a change."""
+    """A sender that can find out what its target lacks. So its worker may forget a change."""
 
     @property
     def audit_at(self) -> float:
@@ -101,7 +101,11 @@ class AuditingSender(ChangeSender, Protocol):
 
 
 class TargetKind(Protocol):
-    """All webhooks of a node, or all stores to which it copies."""
+    """The targets of one kind that a node knows.
+
+    Implemented by `dynamo.features.webhooks.service.Webhooks` and
+    `dynamo.features.mirrors.service.Mirrors`.
+    """
 
     @property
     def kind(self) -> Kind: ...

@@ -4,7 +4,7 @@ It is a companion record in the bucket, so it has as many copies as the files, a
 Feeds, listings and sizes leave it out. The position is in its metadata. Its body has the changes
 that are set aside, and is empty nearly always.
 
-An outdated progress only causes repeats. So the last write wins, and no follower needs a lock.
+An outdated progress only causes repeats. So the last write wins, and no worker needs a lock.
 """
 
 from __future__ import annotations
@@ -14,17 +14,19 @@ from collections.abc import Sequence
 import attrs
 import msgspec
 
-from dynamo.features.deliveries.rules.deliveries import PROGRESS_MARK, Delivery
+from dynamo.features.deliveries.rules.deliveries import Delivery
 from dynamo.features.feed.rules.changes import Change
+from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
 
 _META = "::progress"
 _OPTIONS = RequestOptions(r="quorum", w="quorum", quorum="strict")
 
 
 class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """The position of a delivery, and the fields of `DeliveryStatus` that outlive a follower."""
+    """The position of a delivery, and the fields of `DeliveryStatus` that outlive a worker."""
 
     position: str
     since_ms: int
@@ -74,7 +76,7 @@ class ProgressRecord:
     async def save(self, progress: DeliveryProgress, set_aside: Sequence[Change]) -> None:
         """Store both as they are at the moment of the call."""
         upload = Upload(
-            body=_Bytes(msgspec.msgpack.encode(set_aside) if set_aside else b""),
+            body=BufferedBody(msgspec.msgpack.encode(set_aside) if set_aside else b""),
             meta={_META: msgspec.json.encode(progress).decode()},
             is_counted=True,  # A full bucket still reports its deletes.
             is_plain=True,
@@ -84,15 +86,3 @@ class ProgressRecord:
     async def delete(self) -> None:
         """Delete the progress of a delivery that has ended."""
         await self.coordinator.delete(self.bucket, self._key, options=_OPTIONS)
-
-
-class _Bytes:
-    """A `ByteSource` in memory."""
-
-    def __init__(self, data: bytes) -> None:
-        self.length = len(data)
-        self._rest = memoryview(data)
-
-    async def read(self, size: int) -> bytes:
-        piece, self._rest = self._rest[:size], self._rest[size:]
-        return bytes(piece)

@@ -9,14 +9,14 @@ lack, and what fails. Without a delivery in the cluster, nothing runs here.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import DeferredList, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.features.deliveries.coroutine_group import RunningWork
-from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.coroutine_group import CoroutineGroup
+from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import TargetKind
 from dynamo.features.deliveries.messages import DeliveriesRead, DeliveriesReply
 from dynamo.features.deliveries.progress import ProgressRecord
@@ -27,7 +27,12 @@ from dynamo.features.deliveries.rules.deliveries import (
     sending_order,
 )
 from dynamo.features.deliveries.rules.problems import delivery_problems
-from dynamo.features.deliveries.worker import Follower, FollowerTools, TargetTurns, name_delivery
+from dynamo.features.deliveries.worker import (
+    DeliveryWorker,
+    TargetScheduler,
+    WorkerContext,
+    name_delivery,
+)
 from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -45,7 +50,7 @@ SILENCES_MAX = 4
 """Questions in a row that a member may leave unanswered before others take its deliveries."""
 
 CHANGES_MAX, SHARE_MIN = 20_000, 32
-"""All followers of a member share the first number (`FollowerTools.share`). Each gets at least the
+"""All workers of a member share the first number (`WorkerContext.share`). Each gets at least the
 second."""
 
 SAVE_LAST_S = 1.0
@@ -75,25 +80,24 @@ class DeliveryService:
         self,
         coordinator: Coordinator,
         feed: Feed,
-        outbound: Outbound,
-        wall_ms: Callable[[], int],
+        http: HttpClients,
+        kinds: Iterable[TargetKind],
         keep_s: float,
     ) -> None:
-        self.feed, self.outbound, self.wall_ms = feed, outbound, wall_ms
-        self.turns: dict[tuple[str, str], TargetTurns] = {}
+        """`kinds` make their clients with `http`. `keep_s` is that of the feed."""
+        self.kinds = {each.kind: each for each in kinds}
+        self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
         """The targets to which this member has sent, by kind and name."""
-        self.kinds: dict[str, TargetKind] = {}
+        self.wall_ms, self._http = coordinator.writer.wall_ms, http
         self._coordinator, self._view = coordinator, coordinator.view
         self._buckets = coordinator.buckets.buckets
-        self._clock: IReactorTime = outbound.reactor
-        self._tools = FollowerTools(
-            feed=feed, clock=self._clock, wall_ms=wall_ms, keep_s=keep_s, share=self._share
-        )
+        self._clock: IReactorTime = http.reactor
+        self._context = WorkerContext(feed=feed, clock=self._clock, keep_s=keep_s)
         self._orders: dict[str, tuple[_Order, ...]] = {}
         """The deliveries of each bucket that has any."""
         self._senders: dict[_Order, str] = {}
         """The member that runs each delivery, "" if none can."""
-        self._followers: dict[_Order, Follower] = {}
+        self._workers: dict[_Order, DeliveryWorker] = {}
         self._relied_on: list[str] = []
         """The other members that run a delivery, or that would if they could."""
         self._heard: dict[str, DeliveriesReply] = {}
@@ -102,12 +106,8 @@ class DeliveryService:
         """The state of the members at the last assignment, None if a new one is needed."""
         self._ask_at = 0.0
         self._timer: IDelayedCall | None = None
-        self._work = RunningWork()
+        self._work = CoroutineGroup()
         self._is_running = False
-
-    def add_kind(self, kind: TargetKind) -> None:
-        """Serve the targets of one more kind. Call this before `start`."""
-        self.kinds[kind.kind] = kind
 
     def handlers(self) -> dict[Any, Any]:
         """Return the answers to other members, for `LocalReplica.handlers`."""
@@ -121,18 +121,18 @@ class DeliveryService:
             self._read_orders(bucket)
 
     async def stop(self) -> None:
-        """Stop all followers, and store their progress if that is quick."""
+        """Stop all workers, and store their progress if that is quick."""
         self._is_running = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        for order in list(self._followers):
+        for order in list(self._workers):
             self._end(order)
         if self._work:
             await DeferredList(list(self._work)).addTimeout(
                 SAVE_LAST_S, self._clock, lambda result, seconds: None
             )
-        self.outbound.close()
+        self._http.close()
 
     # The state of deliveries.
 
@@ -167,12 +167,12 @@ class DeliveryService:
 
     def describe_own(self, bucket: str = "") -> Iterator[DeliveryStatus]:
         """Yield the state of the deliveries that this member runs, of a bucket or of all."""
-        for order, follower in self._followers.items():
+        for order, worker in self._workers.items():
             if bucket in ("", order.bucket):
-                yield follower.describe()
+                yield worker.describe()
 
     def _answer(self, op: DeliveriesRead) -> DeliveriesReply:
-        now_ms, own = self._tools.wall_ms(), self.describe_own(op.bucket)
+        now_ms, own = self.wall_ms(), self.describe_own(op.bucket)
         wanted = tuple(each for each in own if not op.is_troubled or is_troubled(each, now_ms))
         return DeliveriesReply(wanted, self._lacking())
 
@@ -260,32 +260,31 @@ class DeliveryService:
                     self._senders[order] = name
                     break
         self._relied_on = sorted(relied_on - {view.name})
-        for order in [each for each in self._followers if self._senders.get(each) != view.name]:
+        for order in [each for each in self._workers if self._senders.get(each) != view.name]:
             self._end(order)
-        for order, member in self._senders.items():
-            if member == view.name and order not in self._followers:
-                self._follow(order)
+        own = [order for order, member in self._senders.items() if member == view.name]
+        self._context.share = min(PAGE_MAX, max(SHARE_MIN, CHANGES_MAX // max(1, len(own))))
+        for order in own:
+            if order not in self._workers:
+                self._start_worker(order)
 
-    def _follow(self, order: _Order) -> None:
+    def _start_worker(self, order: _Order) -> None:
         delivery = order.delivery
         kind = self.kinds[delivery.kind]
-        turns = self.turns.setdefault(order.target, TargetTurns(0))
-        turns.at_once = kind.at_once[delivery.target]
+        scheduler = self.schedulers.setdefault(order.target, TargetScheduler(0))
+        scheduler.at_once = kind.at_once[delivery.target]
         sender = kind.make_sender(self._buckets.get(order.bucket), delivery)
         record = ProgressRecord(self._coordinator, order.bucket, delivery)
-        follower = self._followers[order] = Follower(self._tools, record, sender, turns)
-        follower.start()
+        worker = self._workers[order] = DeliveryWorker(self._context, record, sender, scheduler)
+        worker.start()
 
     def _end(self, order: _Order) -> None:
-        """Stop a follower. Store its progress for the next one, or delete it if none will come."""
-        follower = self._followers.pop(order)
-        follower.stop()
+        """Stop a worker. Store its progress for the next one, or delete it if none will come."""
+        worker = self._workers.pop(order)
+        worker.stop()
         if order.bucket_id in self._buckets.by_id:
             goes_on = any(each.key == order.key for each in self._orders.get(order.bucket, ()))
-            self._work.begin(follower.save() if goes_on else follower.record.delete())
-
-    def _share(self) -> int:
-        return min(PAGE_MAX, max(SHARE_MIN, CHANGES_MAX // max(1, len(self._followers))))
+            self._work.begin(worker.save() if goes_on else worker.record.delete())
 
 
 def _by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...], DeliveryStatus]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from math import inf
 from typing import Any
@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError
-from dynamo.features.deliveries.coroutine_group import RunningWork
+from dynamo.features.deliveries.coroutine_group import CoroutineGroup
 from dynamo.features.deliveries.interfaces import (
     AuditingSender,
     ChangeSender,
@@ -36,7 +36,7 @@ GATHER_S = 0.1
 """Seconds from a page to the next read. Under load, one read then serves many changes."""
 
 RETRY_S = 0.5
-"""Seconds until a follower asks the cluster again after a first failure. Further ones double it."""
+"""Seconds until a worker asks the cluster again after a first failure. Further ones double it."""
 
 SAVE_S = 1.0
 """Shortest time between two saves. Each hundred changes that are set aside add as much."""
@@ -51,7 +51,7 @@ LATE_MS = 600_000
 """The time by which the clocks of two changes may disagree with their order in the feed."""
 
 REFUSED_SHARES = 50
-"""If its sender audits, a follower sets aside so many times its share. It forgets further files."""
+"""If its sender audits, a worker sets aside so many times its share. It forgets further files."""
 
 AUDIT_LOOK_S, AUDIT_DUE_LOOK_S = 1.0, 0.25
 """Seconds between two looks whether a step of an audit is due, and whether a due one can begin."""
@@ -59,37 +59,36 @@ AUDIT_LOOK_S, AUDIT_DUE_LOOK_S = 1.0, 0.25
 log = make_logger()
 
 
-@attrs.frozen(kw_only=True)
-class FollowerTools:
-    """The things that all followers of a node share."""
+@attrs.define(kw_only=True)
+class WorkerContext:
+    """The things that all workers of a node share."""
 
     feed: Feed
     clock: IReactorTime
-    wall_ms: Callable[[], int]
     keep_s: float
     """The time for which a position is good."""
 
-    share: Callable[[], int]
-    """Return the number of changes that one follower may read at once, and may set aside."""
+    share: int = 0
+    """The number of changes that one worker may read at once, and may set aside."""
 
     records: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(RECORDS_AT_ONCE))
 
 
-class TargetTurns:
-    """Lets the followers of one target send in turns, at most `at_once` at a time."""
+class TargetScheduler:
+    """Lets the workers of one target send round robin, at most `at_once` at a time."""
 
     def __init__(self, at_once: int) -> None:
         self.at_once = at_once
         self.sent = self.failed = 0
         """Changes that the target has accepted from this process, and tries that have failed."""
         self.checks = DeferredSemaphore(CHECKS_AT_ONCE)
-        self._ready: OrderedDict[Follower, None] = OrderedDict()
+        self._ready: OrderedDict[DeliveryWorker, None] = OrderedDict()
         self._running = 0
         self._is_starting = False
 
-    def wake(self, follower: Follower) -> None:
-        """Give turns to a follower until it has nothing to send."""
-        self._ready[follower] = None
+    def wake(self, worker: DeliveryWorker) -> None:
+        """Let a worker send until it has nothing left."""
+        self._ready[worker] = None
         if self._is_starting:
             return
         self._is_starting = True
@@ -105,21 +104,25 @@ class TargetTurns:
         finally:
             self._is_starting = False
 
-    def end_turn(self, follower: Follower) -> None:
+    def end_try(self, worker: DeliveryWorker) -> None:
         """Note that a try has ended, and start the next one."""
         self._running -= 1
-        self.wake(follower)
+        self.wake(worker)
 
 
-class Follower:
+class DeliveryWorker:
     """Runs one delivery on this member, from `start` until `stop`."""
 
     def __init__(
-        self, tools: FollowerTools, record: ProgressRecord, sender: ChangeSender, turns: TargetTurns
+        self,
+        context: WorkerContext,
+        record: ProgressRecord,
+        sender: ChangeSender,
+        scheduler: TargetScheduler,
     ) -> None:
         self.record, self.delivery = record, record.delivery
-        self._tools, self._sender, self._turns = tools, sender, turns
-        self._clock = tools.clock
+        self._context, self._sender, self._scheduler = context, sender, scheduler
+        self._clock, self._wall_ms = context.clock, record.coordinator.writer.wall_ms
         self._progress = DeliveryProgress(position="", since_ms=self.delivery.created_ms)
         self._backlog = Backlog("", self.delivery.created_ms)
         self._unread_ms: int | None = None
@@ -133,7 +136,7 @@ class Follower:
         self._auditor = sender if isinstance(sender, AuditingSender) else None
         self._has_forgotten = False
         """False if no refused file was forgotten since the last round of the audit."""
-        self._work = RunningWork()
+        self._work = CoroutineGroup()
         self._room: Deferred[None] | None = None
         """Fires when the backlog has room for the next page."""
         self._pause: IDelayedCall | None = None
@@ -147,7 +150,7 @@ class Follower:
             self._work.begin(self._audit(self._auditor))
 
     def stop(self) -> None:
-        """Cancel all that is under way. The next follower repeats it."""
+        """Cancel all that is under way. The next worker repeats it."""
         self._is_stopped = True
         if self._pause is not None and self._pause.active():
             self._pause.cancel()
@@ -157,7 +160,7 @@ class Follower:
         """Store the progress if it has changed. A failure only causes repeats."""
         if not self._is_changed:
             return
-        async with self._take_turn(self._tools.records):
+        async with self._holding(self._context.records):
             self._is_changed, backlog, progress = False, self._backlog, self._progress
             progress.position, progress.since_ms = backlog.position, backlog.since_ms
             progress.refused = 0 if self._auditor is None else len(backlog) - backlog.unrefused
@@ -173,7 +176,7 @@ class Follower:
         backlog, delivery, refused = self._backlog, self.delivery, self._backlog.refused
         told = msgspec.structs.asdict(self._progress)
         del told["position"], told["since_ms"], told["skips_before_ms"], told["refused"]
-        now_ms = self._tools.wall_ms()
+        now_ms = self._wall_ms()
         is_unreadable = bool(self._unreadable[0])
         if (blocker := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[0]:
             told["failing_since_ms"], told["last_error"] = blocker
@@ -210,34 +213,34 @@ class Follower:
                 if self._is_stopped:
                     return
                 why = f"The changes cannot be read. {self._explain(error)}"
-                self._unreadable = (self._unreadable[0] or self._tools.wall_ms(), why)
+                self._unreadable = (self._unreadable[0] or self._wall_ms(), why)
                 self._unread_ms = self._unread_ms or self._unreadable[0]
                 await deferLater(self._clock, pause_s)
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
     async def _load(self) -> str:
         """Take up the stored progress, and return its position."""
-        async with self._take_turn(self._tools.records):
+        async with self._holding(self._context.records):
             progress, set_aside = await self.record.load()
         wanted = filter(self._sender.is_wanted, set_aside)
         self._progress = progress
         self._backlog = Backlog(progress.position, progress.since_ms, wanted, progress.refused)
-        self._unread_ms = self._tools.wall_ms()
-        self._turns.wake(self)
+        self._unread_ms = self._wall_ms()
+        self._scheduler.wake(self)
         return progress.position
 
     async def _read(self, position: str) -> str:
         """Put the next page into the backlog, and return the position behind it."""
-        tools, delivery, backlog = self._tools, self.delivery, self._backlog
-        while backlog.keeping_back >= tools.share():
-            self._unread_ms = self._unread_ms or tools.wall_ms()
+        context, delivery, backlog = self._context, self.delivery, self._backlog
+        while backlog.keeping_back >= context.share:
+            self._unread_ms = self._unread_ms or self._wall_ms()
             self._room = Deferred()
             await self._room
-        page = await tools.feed.read(
+        page = await context.feed.read(
             self.record.bucket,
             position,
-            wait_s=min(WAIT_S, tools.keep_s / 8) if self._unread_ms is None else 0.0,
-            limit=tools.share(),
+            wait_s=min(WAIT_S, context.keep_s / 8) if self._unread_ms is None else 0.0,
+            limit=context.share,
             prefix=delivery.prefix,
             with_minor=delivery.with_minor,
         )
@@ -248,18 +251,18 @@ class Follower:
         if not page.has_more:
             self._progress.skips_before_ms = 0
         # A stored position must not expire, even if the bucket never changes.
-        if page.changes or backlog.since_ms - self._progress.since_ms > tools.keep_s * 1000 / 8:
+        if page.changes or backlog.since_ms - self._progress.since_ms > context.keep_s * 1000 / 8:
             self._note_change()
         if not backlog:
             self._progress.failing_since_ms = 0  # The rules may have dropped what has failed.
-        self._turns.wake(self)
+        self._scheduler.wake(self)
         await deferLater(self._clock, 0.0 if page.has_more else GATHER_S)
         return page.next
 
     def _begin_anew(self) -> str:
         """Return the position from which to go on if the feed no longer has the present one."""
         progress, since_ms = self._progress, self._backlog.since_ms
-        progress.gap_ms, self._unread_ms = self._tools.wall_ms(), since_ms
+        progress.gap_ms, self._unread_ms = self._wall_ms(), since_ms
         if self.delivery.start != EVERYTHING:
             progress.skips_before_ms = max(self.delivery.created_ms, since_ms - LATE_MS)
         log.warn(
@@ -273,7 +276,7 @@ class Follower:
     # Sending.
 
     def send_next(self) -> bool:
-        """Begin a try, which ends with `TargetTurns.end_turn`. Return False if none is due."""
+        """Begin a try, which ends with `TargetScheduler.end_try`. Return False if none is due."""
         if self._is_stopped:
             return False
         now = self._clock.seconds()
@@ -285,7 +288,7 @@ class Follower:
         elif (due := self._backlog.due) < inf:
             if self._pause is not None and self._pause.active():
                 self._pause.cancel()
-            self._pause = self._clock.callLater(due - now, self._turns.wake, self)
+            self._pause = self._clock.callLater(due - now, self._scheduler.wake, self)
         return bool(changes)
 
     def _sent(self, result: object, sending: Deferred[None], changes: list[Change]) -> None:
@@ -296,8 +299,8 @@ class Follower:
             self._refuse(changes, result.value)
         elif not self._is_stopped:
             self._fail(changes, result.value)
-        self._turns.end_turn(self)
-        if self._room is not None and self._backlog.keeping_back < self._tools.share():
+        self._scheduler.end_try(self)
+        if self._room is not None and self._backlog.keeping_back < self._context.share:
             room, self._room = self._room, None
             if not room.called:
                 room.callback(None)
@@ -309,9 +312,9 @@ class Follower:
     def _count_sent(self, count: int) -> None:
         progress = self._progress
         self._lost = (0, "")
-        self._turns.sent += count
+        self._scheduler.sent += count
         progress.sent += count
-        progress.last_success_ms, progress.failing_since_ms = self._tools.wall_ms(), 0
+        progress.last_success_ms, progress.failing_since_ms = self._wall_ms(), 0
         self._note_change()
 
     def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
@@ -322,9 +325,9 @@ class Follower:
             self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._room_aside()):
             progress.has_more_refused = self._has_forgotten = True
-        self._turns.failed += 1
+        self._scheduler.failed += 1
         progress.failed += 1
-        progress.last_error, progress.last_error_ms = why, self._tools.wall_ms()
+        progress.last_error, progress.last_error_ms = why, self._wall_ms()
         since_ms = progress.failing_since_ms or progress.last_error_ms
         progress.failing_since_ms = since_ms if backlog.unrefused else 0
         if before != (backlog.keeping_back, backlog.unrefused, why):
@@ -332,16 +335,16 @@ class Follower:
 
     def _room_aside(self) -> int:
         """Return the number of changes that may be set aside."""
-        return self._tools.share() * (1 if self._auditor is None else REFUSED_SHARES)
+        return self._context.share * (1 if self._auditor is None else REFUSED_SHARES)
 
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
         progress, backlog, why = self._progress, self._backlog, self._explain(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
         before = (backlog.keeping_back, progress.failing_since_ms, progress.last_error)
         now, room = self._clock.seconds(), self._room_aside()
-        self._turns.failed += 1
+        self._scheduler.failed += 1
         progress.failed += 1
-        progress.last_error, progress.last_error_ms = why, self._tools.wall_ms()
+        progress.last_error, progress.last_error_ms = why, self._wall_ms()
         if backlog.fail(changes, now, is_down=is_down, room=room) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
         if before != (backlog.keeping_back, progress.failing_since_ms, why):
@@ -352,17 +355,17 @@ class Follower:
         while not self._is_stopped:
             try:
                 if not self._backlog:
-                    async with self._take_turn(self._turns.checks):
+                    async with self._holding(self._scheduler.checks):
                         await self._sender.check()
                 self._lost = (0, "")
             except Exception as error:
                 if self._is_stopped:
                     return
-                self._lost = (self._lost[0] or self._tools.wall_ms(), self._explain(error))
+                self._lost = (self._lost[0] or self._wall_ms(), self._explain(error))
             await deferLater(self._clock, CHECK_AGAIN_S if self._lost[0] else CHECK_S)
 
     async def _audit(self, sender: AuditingSender) -> None:
-        """Let the sender look for what its target lacks, whenever the follower has caught up."""
+        """Let the sender look for what its target lacks, whenever the worker has caught up."""
         while not self._is_stopped:
             backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
@@ -370,14 +373,14 @@ class Follower:
                 sender.hurry()
             is_due = self._clock.seconds() >= sender.audit_at
             pause_s = AUDIT_DUE_LOOK_S if is_due else AUDIT_LOOK_S
-            if is_due and has_caught_up and backlog.unrefused < self._tools.share() // 2:
+            if is_due and has_caught_up and backlog.unrefused < self._context.share // 2:
                 try:
                     why, pause_s = await self._audit_step(sender), 0.0
                 except Exception as error:
                     if self._is_stopped:
                         return
                     why, pause_s = self._explain(error), PAUSE_MAX_S
-                since_ms = self._unaudited[0] or self._tools.wall_ms()
+                since_ms = self._unaudited[0] or self._wall_ms()
                 self._unaudited = (since_ms if why else 0, why)
             await deferLater(self._clock, pause_s)
 
@@ -385,7 +388,7 @@ class Follower:
         """Do one step, and return its trouble."""
         backlog, progress = self._backlog, self._progress
         is_full = len(backlog) >= self._room_aside()
-        async with self._take_turn(self._turns.checks):
+        async with self._holding(self._scheduler.checks):
             audited = await sender.audit(lambda key: is_full or key in backlog)
         backlog.add_missed(audited.missed)
         self._has_forgotten |= is_full
@@ -394,18 +397,18 @@ class Follower:
                 progress.has_more_refused = False
                 self._note_change()
             self._has_forgotten = False
-        self._turns.wake(self)
+        self._scheduler.wake(self)
         return audited.trouble
 
     @asynccontextmanager
-    async def _take_turn(self, limit: DeferredSemaphore) -> AsyncIterator[None]:
+    async def _holding(self, limit: DeferredSemaphore) -> AsyncIterator[None]:
         await limit.acquire()
         try:
             # If a thousand waiting calls failed at once, each would start the next, ever deeper.
             await deferLater(self._clock, 0.0)
             yield
         except BaseException as error:
-            # If the node is collected as garbage, those that wait for a turn are closed too.
+            # If the node is collected as garbage, those that wait are closed too.
             if not isinstance(error, GeneratorExit):
                 limit.release()
             raise

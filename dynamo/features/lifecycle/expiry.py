@@ -23,15 +23,9 @@ import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
 from dynamo.features.conditions.rules.proposals import place_behind
-from dynamo.features.lifecycle.rules import (
-    EXPIRED,
-    LIFECYCLE,
-    Action,
-    FileReview,
-    decode_rules,
-    is_given_up,
-)
-from dynamo.features.s3.multipart.stored_parts import STRICT, remove_upload
+from dynamo.features.feed.rules.changes import EXPIRED
+from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
+from dynamo.features.s3.multipart.stored_parts import remove_upload
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
@@ -46,7 +40,7 @@ from dynamo.features.versioning.version_changes import remove_version, replace_v
 from dynamo.features.versioning.version_scan import VersionScan
 from dynamo.kernel.coordinator.client_left import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents

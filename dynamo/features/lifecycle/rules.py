@@ -23,10 +23,8 @@ from dynamo.text.cache import TextCache
 LIFECYCLE = "lifecycle"
 """Name of the bucket's document that has the rules."""
 
-EXPIRED = "::expired"
-"""The metadata of a delete marker that a rule has made, and the note on a version that one has
-deleted."""
 
+RULES_MAX = 1000
 DAY_MS = 24 * 60 * 60 * 1000
 
 ABANDONED_DAYS = 30

@@ -12,6 +12,7 @@ from xml.etree import ElementTree
 from dynamo.features.lifecycle.rules import (
     DAY_MS,
     LIFECYCLE,
+    RULES_MAX,
     Filter,
     LifecycleRule,
     abandonment_of,
@@ -38,7 +39,6 @@ from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date, timestamp
 
-RULES_MAX = 1000
 ID_MAX = 255
 KEPT_MAX = 100
 _BYTES_MAX = 1024 * 1024

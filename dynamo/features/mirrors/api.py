@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from dynamo.errors import AccessDenied, Refused, SettingsFull
 from dynamo.features.access.rights import access_of
 from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors.mismatches import Difference
 from dynamo.features.mirrors.remotes_api import BODY_BYTES_MAX, REMOTE_FAILED
 from dynamo.features.mirrors.rules.configuration import (
     Decision,
@@ -26,7 +27,6 @@ from dynamo.features.mirrors.rules.configuration import (
 from dynamo.features.mirrors.rules.last_copies import Deletes
 from dynamo.features.mirrors.s3_client.bucket_setup import list_limits
 from dynamo.features.mirrors.service import Mirrors
-from dynamo.features.mirrors.source_bucket import Difference
 from dynamo.features.mirrors.verify import Depth, verify_page
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer, json_answer
@@ -188,7 +188,7 @@ class MirrorsApi:
         route = (name, there, check_prefix(wanted.prefix))
         _require_right(request, "GetObject", source, wanted.prefix)
         request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
-        abilities = await mirrors.try_route(source, route, remote)
+        capabilities = await mirrors.try_route(source, route, remote)
 
         def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
             new = MirrorRule(
@@ -196,17 +196,17 @@ class MirrorsApi:
                 remote=name,
                 bucket=there,
                 prefix=wanted.prefix,
-                site=abilities.site,
+                site=capabilities.site,
             )
             # The mirror may be there under another id, which a rule of S3 has given it.
             new = new if known is None else replace(known.resumed(now_ms), is_enabled=True)
             return new if wanted.deletes is UNSET else new.with_deletes(_DELETES[wanted.deletes])
 
         told = await self._change(source, route, edit)
-        loses, limits = bool(versioning_of(source.properties)) and not abilities.has_versions, []
-        if abilities.greeting is None:
+        loses, limits = bool(versioning_of(source.properties)) and not capabilities.has_versions, []
+        if capabilities.greeting is None:
             target = mirrors.open_bucket(remote, there, wanted.prefix)
-            limits = await list_limits(target, source, has_versions=abilities.has_versions)
+            limits = await list_limits(target, source, has_versions=capabilities.has_versions)
         return json_answer(_AddedMirror(**told, loses_versions=loses, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
@@ -286,8 +286,11 @@ class MirrorsApi:
         source, mirror = await self._find(bucket, mirror_id)
         _require_right(request, "GetObject", source, mirror.prefix)
         try:
-            copier, after = self.mirrors.find_copier(source, mirror), check_prefix(wanted.after)
-            page = await verify_page(copier, after, wanted.depth, repairs=wanted.repair)
+            replicator, after = (
+                self.mirrors.find_replicator(source, mirror),
+                check_prefix(wanted.after),
+            )
+            page = await verify_page(replicator, after, wanted.depth, repairs=wanted.repair)
         except DeliveryFailed as error:
             raise Refused("remote_failed", str(error)) from None
         differences = [

@@ -14,16 +14,17 @@ from msgspec.structs import replace
 from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.read_copies import read_copy, size_in
-from dynamo.features.mirrors.receive_from_cluster import body_of, write_record
-from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Caution, Copy
+from dynamo.features.mirrors.receive_from_cluster import write_record
+from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Copy, OverwriteGuard
 from dynamo.features.mirrors.s3_client.header_encoding import META
 from dynamo.features.mirrors.s3_client.labels import decoded_headers
 from dynamo.features.mirrors.s3_client.remote_bucket import etag_in
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
-from dynamo.features.mirrors.source_bucket import Original, Originals, Wanted
+from dynamo.features.mirrors.source_bucket import Original, SourceBucket, WantedFile
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import HTTP_MARK
@@ -40,14 +41,14 @@ _ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
 class Fetcher:
     """Stores copies here with the time and the id that their originals had."""
 
-    originals: Originals
+    source: SourceBucket
     uploader: Uploader
-    caution: Caution
+    guard: OverwriteGuard
 
     async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
         """Bring these copies of a file here. Raise `DynamoError` unless all have arrived."""
-        has_versions = bool(versioning_of(self.originals.bucket.properties))
-        placed, stamp = [], 0
+        has_versions = bool(versioning_of(self.source.bucket.properties))
+        planned, stamp = [], 0
         for copy in copies:
             # Each try must choose the same place, so the offset of the clocks is left out.
             stamp = copy.stamp or max(stamp + 1, copy.arrived_ms << LOGICAL_BITS)
@@ -55,28 +56,28 @@ class Fetcher:
             if has_versions and copy.id == NULL and not copy.is_ours:
                 salt = blake2b(copy.id_there.encode(), digest_size=4).digest()
                 version_id = make_id(stamp, int.from_bytes(salt))
-            placed.append((stamp, version_id, copy))
+            planned.append((stamp, version_id, copy))
         # The newest comes first, so that no older version is ever the current one here.
-        for stamp, version_id, copy in sorted(placed, reverse=True):
+        for stamp, version_id, copy in sorted(planned, reverse=True):
             await self._fetch_one(key, copy, version_id, stamp)
 
     async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
-        place = await self.originals.read_one(Wanted(key), version_id)
+        held = await self.source.read_one(WantedFile(key), version_id)
         # The clocks of two sites cannot tell which of two writes at about one time is the later.
-        doubt = 0 if copy.is_ours else (ROUGH_MS + abs(self.caution.offset_ms)) << LOGICAL_BITS
-        is_same = not place.version.deleted and place.version.etag == copy.etag
-        if version_id == NULL and _is_taken(place, stamp - doubt) and not is_same:
+        doubt = 0 if copy.is_ours else (ROUGH_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
+        is_same = not held.version.deleted and held.version.etag == copy.etag
+        if version_id == NULL and _is_taken(held, stamp - doubt) and not is_same:
             # Both sides have changed the file, so both contents are kept.
             written = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
             name = check_key(
                 f"{key}.from-mirror-{written:%Y%m%dT%H%M%S}.{written.microsecond // 1000:03}Z"
             )
-            place = await self.originals.read_one(Wanted(name), NULL)
-        if _is_taken(place, stamp):
+            held = await self.source.read_one(WantedFile(name), NULL)
+        if _is_taken(held, stamp):
             return
         if copy.is_marker:
-            marker = Upload(body=body_of(b""), meta={DELETE_MARKER: ""}, is_plain=True)
-            await self._store(place, marker, stamp, "")
+            marker = Upload(body=BufferedBody(b""), meta={DELETE_MARKER: ""}, is_plain=True)
+            await self._store(held, marker, stamp, "")
             return
         target = self.uploader.target
         head = await target.head(key, copy.id_there)
@@ -93,26 +94,25 @@ class Fetcher:
                 key=b"" if ENCRYPTION in head.headers else None,
             )
             etag = etag_in(head)
-            await self._store(place, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
+            await self._store(held, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
 
-    async def _store(self, place: Original, upload: Upload, stamp: int, etag: str | None) -> None:
+    async def _store(self, held: Original, upload: Upload, stamp: int, etag: str | None) -> None:
         def finish(draft: Version) -> Version:
             return replace(draft, stamp=stamp, etag=draft.etag if etag is None else etag)
 
-        assert place.found is not None
-        coordinator, bucket = self.originals.coordinator, self.originals.bucket
+        assert held.found is not None
+        coordinator, bucket = self.source.coordinator, self.source.bucket
         # What a client has written since the read stays.
-        context = None if bucket.properties.conflicts == "latest" else place.found.record.context
-        key = record_key(place.key, place.id)
+        context = None if bucket.properties.conflicts == "latest" else held.found.record.context
+        key = record_key(held.key, held.id)
         await write_record(coordinator, bucket, key, upload, finish, context)
-        if self.originals.announce is not None:
-            await self.originals.announce(stamp)
-        if (await self.originals.read_one(Wanted(place.key), place.id)).version.stamp != stamp:
+        await self.source.announce(stamp)
+        if (await self.source.read_one(WantedFile(held.key), held.id)).version.stamp != stamp:
             raise DeliveryFailed("The file has changed here while its copy was fetched.")
 
 
-def _is_taken(place: Original, stamp: int) -> bool:
-    return place.known.stamp is not None and place.known.stamp >= stamp
+def _is_taken(held: Original, stamp: int) -> bool:
+    return held.known.stamp is not None and held.known.stamp >= stamp
 
 
 def _meta_in(head: TargetAnswer) -> dict[str, str]:

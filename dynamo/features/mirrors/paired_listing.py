@@ -9,12 +9,11 @@ import attrs
 
 from dynamo.errors import BadRequest
 from dynamo.features.mirrors.read_copies import modified_ms
-from dynamo.features.mirrors.replicator import Copier
-from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, Caution
+from dynamo.features.mirrors.replicator import Replicator
+from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, OverwriteGuard
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
 from dynamo.features.mirrors.s3_client.listing import PAGE, Listed
-from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, Wanted
-from dynamo.features.versioning.listing import list_file_versions
+from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, WantedFile
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.versions import NULL
@@ -23,7 +22,7 @@ from dynamo.kernel.model.names import check_key
 
 
 @attrs.define
-class Sides:
+class ListedPair:
     """The entries of both listings for one name."""
 
     here: list[FileVersion] = attrs.field(factory=list)
@@ -31,49 +30,49 @@ class Sides:
 
     there: list[Listed] = attrs.field(factory=list)
 
-    def wanted(self, key: str, *, is_missed: bool = False) -> Wanted:
+    def wanted(self, key: str, *, is_missed: bool = False) -> WantedFile:
         """Return the order to look at the file."""
         ids = frozenset(each.id or NULL for each in self.there)
-        return Wanted(key, ids_there=ids, is_missed=is_missed)
+        return WantedFile(key, ids_there=ids, is_missed=is_missed)
 
-    def is_doubtful(self, caution: Caution, now_ms: int) -> bool:
+    def is_doubtful(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True unless the listings show that an audit would find nothing to do."""
         own = [each.version for each in self.here if not each.is_delete_marker]
         current = own[0] if own and not self.here[0].is_delete_marker else None
         top = max(self.there, key=lambda each: (each.is_latest, each.modified), default=None)
-        if self._lacks_versions(caution, now_ms):
+        if self._lacks_versions(guard, now_ms):
             return True
         if top is None:
             return bool(own)
-        if len(self.there) > len(self.here) and (caution.spots or caution.deletes == "all"):
+        if len(self.there) > len(self.here) and (guard.spots or guard.deletes == "all"):
             return True
         if current is None:
-            return not top.is_marker and (caution.deletes != "none" or bool(caution.spots))
+            return not top.is_marker and (guard.deletes != "none" or bool(guard.spots))
         if top.is_marker or (top.etag and top.size != current.size):
             return True
         if top.etag != current.etag and len(top.etag) == len(current.etag):
             return True
         if not modified_ms(top):
             return False
-        time_ms = modified_ms(top) - caution.offset_ms
-        is_in_spot = any(spot.after_ms < time_ms + ROUGH_MS for spot in caution.spots)
+        time_ms = modified_ms(top) - guard.offset_ms
+        is_in_spot = any(spot.after_ms < time_ms + ROUGH_MS for spot in guard.spots)
         is_older = time_ms + ROUGH_MS < wall_ms_of(current.stamp)
         return is_older or (is_in_spot and top.etag != current.etag)
 
-    def _lacks_versions(self, caution: Caution, now_ms: int) -> bool:
+    def _lacks_versions(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if versions are missing there that no lifecycle rule can have ended."""
         if self.there and not self.there[0].id:
             return False
-        times = (modified_ms(each) - caution.offset_ms for each in self.there)
+        times = (modified_ms(each) - guard.offset_ms for each in self.there)
         since_ms = min([*times, now_ms - EXPIRY_MIN_MS])
-        copied = [v for v in self.here if caution.deletes != "none" or not v.is_delete_marker]
+        copied = [v for v in self.here if guard.deletes != "none" or not v.is_delete_marker]
         return sum(wall_ms_of(each.stamp) >= since_ms for each in copied) > len(self.there)
 
 
 class PairedPage(NamedTuple):
     """The files that either side has in a range of names."""
 
-    files: dict[str, Sides]
+    files: dict[str, ListedPair]
 
     unnamable: list[str]
     """Names there that no file of this store can have."""
@@ -82,10 +81,10 @@ class PairedPage(NamedTuple):
     """The name behind which the next page begins, None if this is the last."""
 
 
-async def read_page(copier: Copier, after: str) -> PairedPage:
+async def read_page(replicator: Replicator, after: str) -> PairedPage:
     """Return the next files behind the name `after`."""
-    abilities, prefix = await copier.find_abilities(), copier.mirror.prefix
-    with_versions, target = copier.copies_versions(abilities), copier.target
+    capabilities, prefix = await replicator.find_capabilities(), replicator.mirror.prefix
+    with_versions, target = replicator.copies_versions(capabilities), replicator.target
     there, has_more = await target.list_page(prefix, (after, ""), with_versions=with_versions)
     while has_more and with_versions and there[0].key == there[-1].key:
         mark = there[-1].key, there[-1].id
@@ -93,9 +92,8 @@ async def read_page(copier: Copier, after: str) -> PairedPage:
         there += more
         if len(there) > VERSIONS_MAX:
             break
-    here = await list_file_versions(
-        copier.coordinator,
-        copier.bucket.name,
+    here = await replicator.coordinator.list_versions(
+        replicator.bucket.name,
         prefix=prefix,
         delimiter="",
         start_after=(after, ""),
@@ -108,7 +106,7 @@ async def read_page(copier: Copier, after: str) -> PairedPage:
     if has_more and names:
         ends.append(names[-2] if with_versions and len(names) > 1 else names[-1])
     last = min(ends, default=None)
-    files: dict[str, Sides] = defaultdict(Sides)
+    files: dict[str, ListedPair] = defaultdict(ListedPair)
     for version in here.versions:
         files[version.key].here.append(version)
     for copy in there:

@@ -17,7 +17,7 @@ from dynamo.features.mirrors.rules.last_copies import Copy
 from dynamo.features.mirrors.s3_client.labels import label_in, sender_in
 from dynamo.features.mirrors.s3_client.listing import Listed
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, etag_in
-from dynamo.features.mirrors.source_bucket import Original, Originals
+from dynamo.features.mirrors.source_bucket import Original, SourceBucket
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.model.formats.versions import NULL, is_id, stamp_of
 
@@ -89,7 +89,7 @@ async def read_copy(
 class ContentCheck:
     """Compares the contents of copies with those of their originals."""
 
-    originals: Originals
+    source: SourceBucket
     target: RemoteBucket
 
     unread: int = 0
@@ -100,14 +100,14 @@ class ContentCheck:
         if key_kind(original.version) == "customer":
             self.unread += 1
             return ""
-        loaded = await self.originals.load(original)
+        loaded = await self.source.load(original)
         if loaded.version.deleted or loaded.version.place != original.version.place:
             raise DeliveryFailed("The file has changed while it was compared.")
         head, size = await self.target.head(original.key, id_there), loaded.version.size
         if size_in(head) != size:
             return "It has another size."
         async with (
-            aclosing(self.originals.stream(loaded, 0, size)) as own,
+            aclosing(self.source.stream(loaded, 0, size)) as own,
             aclosing(read_copy(self.target, original.key, id_there, head)) as pieces,
         ):
             here = StreamedBody(own, size)

@@ -6,14 +6,14 @@ of the content, so a sender that was interrupted finds it again.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from hashlib import blake2b
 
 import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import BucketFull, DynamoError, NotReady
-from dynamo.features.encryption.service import CLUSTER_KEY, default_key, require_allowed
+from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
 from dynamo.features.mirrors.rules.offers import (
@@ -37,7 +37,8 @@ from dynamo.features.quotas.service import excess
 from dynamo.features.s3.multipart.stored_parts import find_parts, gather, join_chunks, remove_upload
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
-from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.bodies.uploads import StoredBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.write_order import WriteOrder
@@ -78,10 +79,11 @@ def _has_mirrors(bucket: Bucket) -> bool:
 
 
 @attrs.frozen
-class Receiver:
+class OfferReceiver:
     """Carries out one request with offers."""
 
     coordinator: Coordinator
+    encryption: Encryption
     bucket: Bucket
     request: Offers
     require: Callable[[str, str], None]
@@ -148,7 +150,7 @@ class Receiver:
                 return replace(state, verdict="wants", upload_id=upload_id, lacking=lacking)
             await self._replace(held, offer, await self._join_pieces(offer, upload_id))
         elif offer.is_deleted or offer.body is not None:
-            await self._replace(held, offer, body_of(offer.body or b""))
+            await self._replace(held, offer, BufferedBody(offer.body or b""))
         else:
             return replace(state, verdict="wants")
         return replace(state, verdict="stored")
@@ -165,7 +167,7 @@ class Receiver:
 
     async def _join_notes(self, held: Version, offer: Offer, holders: tuple[str, ...]) -> None:
         notes = notes_for(offer, self.request.site, held.stamp, self._now())
-        body = StoredBody.of(held, holders) if held.chunks else body_of(b"")
+        body = StoredBody.of(held, holders) if held.chunks else BufferedBody(b"")
         await self._write(offer, body, lambda draft: held.change(draft.write, notes))
 
     async def _replace(self, held: Version | None, offer: Offer, body: ByteSource) -> None:
@@ -176,7 +178,7 @@ class Receiver:
             await self._require_room(offer)
             notes = join_documents(self._default_lock(offer), notes)
         if offer.content_key:
-            meta[KEY_META] = await self.coordinator.encryption.wrap(offer.content_key, CLUSTER_KEY)
+            meta[KEY_META] = await self.encryption.wrap(offer.content_key, CLUSTER_KEY)
         elif KEY_META in meta:
             require_allowed(self.bucket, meta[KEY_META].encode())
 
@@ -244,8 +246,8 @@ class Receiver:
         unique = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
         upload_id = await self._end_uploads(offer, sparing=unique)
         if not upload_id:
-            upload_id = make_upload_id(coordinator.wall_ms(), unique)
-            begun = Upload(body=body_of(b""), is_plain=True)
+            upload_id = make_upload_id(coordinator.writer.wall_ms(), unique)
+            begun = Upload(body=BufferedBody(b""), is_plain=True)
             await coordinator.put(name, marker(offer.key, upload_id), begun, options=STRICT)
         parts = await find_parts(coordinator, name, offer.key, upload_id)
         there = {int(part.key.rpartition("/")[2]) for part in parts}
@@ -261,7 +263,7 @@ class Receiver:
             await remove_upload(coordinator, name, offer.key, upload_id)
             raise NotReady("The pieces of the file do not add up to its size. They are sent again.")
         if offer.part_list:
-            body = body_of(offer.part_list)
+            body = BufferedBody(offer.part_list)
             upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
             await coordinator.put(name, list_key(offer.key, upload_id), upload, options=STRICT)
         members = tuple(member.name for member in coordinator.view.ring.members)
@@ -298,12 +300,3 @@ async def write_record(
 
 def _digest(*texts: str) -> str:
     return blake2b(" ".join(texts).encode(), digest_size=8).hexdigest()
-
-
-def body_of(data: bytes) -> ByteSource:
-    """Return some bytes as the body of an upload."""
-
-    async def pieces() -> AsyncIterator[bytes]:
-        yield data
-
-    return StreamedBody(pieces(), len(data))

@@ -11,27 +11,28 @@ from twisted.internet.defer import DeferredLock
 
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.encryption.service import default_key
+from dynamo.features.encryption.service import Encryption, default_key
 from dynamo.features.mirrors.fetch import Fetcher
+from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.read_copies import ContentCheck, time_in
 from dynamo.features.mirrors.receive_from_cluster import site_of
-from dynamo.features.mirrors.rules.audit_findings import Findings
+from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
     choose_rule,
     mirrors_of,
     note_site,
 )
-from dynamo.features.mirrors.rules.last_copies import Caution, Copy
+from dynamo.features.mirrors.rules.last_copies import Copy, OverwriteGuard
 from dynamo.features.mirrors.rules.offers import RESOURCE, Greeting
 from dynamo.features.mirrors.s3_client.bucket_setup import greet, make_bucket, offers_versions
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, xml_in
 from dynamo.features.mirrors.s3_client.uploader import Uploader
-from dynamo.features.mirrors.source_bucket import Mismatch, Originals, Task, Wanted
-from dynamo.features.mirrors.stored_state import MirrorMemory
-from dynamo.features.mirrors.sync_to_cluster import GreetingOutdated, Offering
-from dynamo.features.mirrors.sync_to_s3 import Labels, Matching
+from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask, WantedFile
+from dynamo.features.mirrors.stored_state import StoredState
+from dynamo.features.mirrors.sync_to_cluster import ClusterSync, GreetingOutdated
+from dynamo.features.mirrors.sync_to_s3 import Labels, S3Sync
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -52,7 +53,7 @@ _greeting = msgspec.json.Decoder(Greeting)
 
 
 @attrs.frozen(kw_only=True)
-class Abilities:
+class Capabilities:
     """The things that the bucket at a remote can do for a mirror."""
 
     site: str
@@ -66,7 +67,7 @@ class Abilities:
     """None unless the bucket takes the offers of this mirror."""
 
 
-async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
+async def _look_at(target: RemoteBucket, source: Bucket) -> Capabilities | None:
     """Return what a bucket can do, or None if it is missing. If need be, enable its versioning.
 
     Raise `DeliveryFailed` if it cannot be used.
@@ -81,7 +82,7 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
     except (msgspec.MsgspecError, ValueError):
         xml_in(answer)
         has_versions = await offers_versions(target, source)
-        return Abilities(
+        return Capabilities(
             site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - here_ms
         )
     wants_versions = bool(versioning_of(source.properties))
@@ -97,7 +98,7 @@ async def _look_at(target: RemoteBucket, source: Bucket) -> Abilities | None:
     )
     takes_offers = can_merge and (greeting.has_mirrors or not does_more)
     now_ms = greeting.now_ms if takes_offers and greeting.now_ms else now_ms
-    return Abilities(
+    return Capabilities(
         site=greeting.site[:32],
         now_ms=now_ms,
         offset_ms=now_ms - here_ms,
@@ -116,15 +117,15 @@ def _explain_refusal(greeting: Greeting, name: str) -> str:
 
 async def prepare(
     coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucket
-) -> Abilities:
+) -> Capabilities:
     """Return what a bucket at the remote with this name can do. If it is missing, make it.
 
     If it is not the one that the mirrors of `source` have filled, they begin again with all files.
     """
 
     async def note(site: str) -> None:
-        now_ms = coordinator.wall_ms()
-        edit = partial(note_site, place=(remote, target.name), site=site, now_ms=now_ms)
+        now_ms = coordinator.writer.wall_ms()
+        edit = partial(note_site, destination=(remote, target.name), site=site, now_ms=now_ms)
         if edit((await coordinator.find_bucket(source.name)).properties):
             await coordinator.change_documents(source.name, edit)
 
@@ -143,14 +144,15 @@ async def prepare(
 
 
 @attrs.define(eq=False)
-class Copier:
+class Replicator:
     """Copies and compares the files of a bucket for one of its mirrors."""
 
     coordinator: Coordinator
     bucket: Bucket
     mirror: MirrorRule
     target: RemoteBucket
-    memory: MirrorMemory
+    stored: StoredState
+    encryption: Encryption
 
     keep_s: float
     """The time for which the bucket keeps its tombstones."""
@@ -159,35 +161,35 @@ class Copier:
         default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
     )
     _labels: Labels = attrs.field(factory=dict)
-    _abilities: Abilities | None = None
+    _capabilities: Capabilities | None = None
     _recheck_at: float = 0.0
     _looking: DeferredLock = attrs.field(factory=DeferredLock)
 
     @property
     def batch_max(self) -> int:
         """Return the most files that are best copied together."""
-        return BATCH_MAX if self._abilities and self._abilities.greeting else 1
+        return BATCH_MAX if self._capabilities and self._capabilities.greeting else 1
 
     @property
     def omissions(self) -> set[str]:
-        """Return the things that this copier had to leave out of some copies."""
-        return self._uploader.habits.omissions
+        """Return the things that this replicator had to leave out of some copies."""
+        return self._uploader.workarounds.omissions
 
-    def copies_versions(self, abilities: Abilities) -> bool:
+    def copies_versions(self, capabilities: Capabilities) -> bool:
         """Return True if both buckets keep versions."""
-        return abilities.has_versions and bool(versioning_of(self.bucket.properties))
+        return capabilities.has_versions and bool(versioning_of(self.bucket.properties))
 
-    async def make_caution(self, findings: Findings) -> Caution:
+    async def make_guard(self, findings: AuditFindings) -> OverwriteGuard:
         """Return what decides whether a copy is replaced, apart from what `copy` adds."""
-        abilities, now_ms = await self.find_abilities(), self.coordinator.wall_ms()
+        capabilities, now_ms = await self.find_capabilities(), self.coordinator.writer.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
         # In a mixed cluster, labels do not name their senders.
         is_sure = has_tombstones and findings.foreign_after_ms is not None
-        return Caution(
+        return OverwriteGuard(
             spots=findings.spots,
             foreign_after_ms=findings.foreign_after_ms,
-            drops_labels=abilities.greeting is None and findings.keeps_labels is False,
-            offset_ms=abilities.offset_ms,
+            drops_labels=capabilities.greeting is None and findings.keeps_labels is False,
+            offset_ms=capabilities.offset_ms,
             remembered_after_ms=now_ms - int(self.keep_s * 900) if is_sure else None,
             caught_up_ms=findings.caught_up_ms,
             is_stopped=findings.is_stopped,
@@ -195,28 +197,28 @@ class Copier:
 
     async def copy(
         self,
-        files: Sequence[Wanted],
-        task: Task,
-        caution: Caution,
+        files: Sequence[WantedFile],
+        task: SyncTask,
+        guard: OverwriteGuard,
         contents: ContentCheck | None = None,
         note_sent: Callable[[str], Awaitable[None]] | None = None,
     ) -> dict[str, Mismatch]:
         """Do a task for some files, and return those whose copies differed."""
         try:
-            return await self._copy(files, task, caution, contents, note_sent)
+            return await self._copy(files, task, guard, contents, note_sent)
         except GreetingOutdated:
-            return await self._copy(files, task, caution, contents, note_sent)
+            return await self._copy(files, task, guard, contents, note_sent)
 
     async def _copy(
         self,
-        files: Sequence[Wanted],
-        task: Task,
-        caution: Caution,
+        files: Sequence[WantedFile],
+        task: SyncTask,
+        guard: OverwriteGuard,
         contents: ContentCheck | None,
         note_sent: Callable[[str], Awaitable[None]] | None,
     ) -> dict[str, Mismatch]:
-        abilities, rules = await self.find_abilities(), mirrors_of(self.bucket.properties)
-        by_rule: dict[MirrorRule, list[Wanted]] = {}
+        capabilities, rules = await self.find_capabilities(), mirrors_of(self.bucket.properties)
+        by_rule: dict[MirrorRule, list[WantedFile]] = {}
         for wanted in files:
             by_rule.setdefault(choose_rule(self.mirror, rules, wanted.key), []).append(wanted)
         found: dict[str, Mismatch] = {}
@@ -225,64 +227,71 @@ class Copier:
             is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
             since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
             own = attrs.evolve(
-                caution,
+                guard,
                 deletes="all" if is_plain else rule.deletes,
                 deletes_since_ms=since_ms,
-                is_two_way=abilities.greeting is not None and abilities.greeting.has_mirrors,
+                is_two_way=capabilities.greeting is not None and capabilities.greeting.has_mirrors,
             )
-            originals = self._originals(own, sends=task in ("follow", "repair"))
-            way: Offering | Matching
-            if abilities.greeting is None:
-                tools = originals, self._uploader, self._labels, self.copies_versions(abilities)
-                way = Matching(*tools, own, task, contents, note_sent)
+            source = self._open_source(own, sends=task in ("follow", "repair"))
+            sync: ClusterSync | S3Sync
+            if capabilities.greeting is None:
+                tools = source, self._uploader, self._labels, self.copies_versions(capabilities)
+                sync = S3Sync(*tools, own, task, contents, note_sent)
             else:
                 site = site_of(self.coordinator, self.bucket)
-                way = Offering(
-                    originals, self.target, site, abilities.greeting, own, task, contents
+                sync = ClusterSync(
+                    source,
+                    self.target,
+                    self.encryption,
+                    site,
+                    capabilities.greeting,
+                    own,
+                    task,
+                    contents,
                 )
             try:
-                found |= await way.copy(some)
+                found |= await sync.copy(some)
             except DeliveryFailed:
                 self._recheck_at = 0.0
                 raise
         return found
 
-    async def fetch(self, key: str, copies: Sequence[Copy], caution: Caution) -> None:
+    async def fetch(self, key: str, copies: Sequence[Copy], guard: OverwriteGuard) -> None:
         """Bring copies of a file here. Raise `DynamoError` unless all have arrived."""
-        fetcher = Fetcher(self._originals(caution, sends=True), self._uploader, caution)
+        fetcher = Fetcher(self._open_source(guard, sends=True), self._uploader, guard)
         await fetcher.fetch(key, copies)
 
-    def _originals(self, caution: Caution, *, sends: bool) -> Originals:
+    def _open_source(self, guard: OverwriteGuard, *, sends: bool) -> SourceBucket:
         site = site_of(self.coordinator, self.bucket)
-        has_caught_up = caution.caught_up_ms >= caution.deletes_since_ms
-        return Originals(
+        has_caught_up = guard.caught_up_ms >= guard.deletes_since_ms
+        return SourceBucket(
             self.coordinator,
             self.bucket,
-            announce=self.memory.announce if sends else None,
+            stored=self.stored if sends else None,
             # Release 0.3 would not recognize such labels.
-            sender=site[:SENDER_CHARS] if caution.foreign_after_ms is not None else "",
-            reported_after_ms=caution.caught_up_ms if has_caught_up else None,
+            sender=site[:SENDER_CHARS] if guard.foreign_after_ms is not None else "",
+            reported_after_ms=guard.caught_up_ms if has_caught_up else None,
         )
 
-    async def find_abilities(self, *, is_fresh: bool = False) -> Abilities:
+    async def find_capabilities(self, *, is_fresh: bool = False) -> Capabilities:
         """Return what the other bucket can do. Raise `DeliveryFailed` if it cannot be used."""
         return await self._looking.run(self._look, is_fresh)
 
-    async def _look(self, is_fresh: bool) -> Abilities:
+    async def _look(self, is_fresh: bool) -> Capabilities:
         bucket = await self.coordinator.find_bucket(self.bucket.name)
         if bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and made again.")
         now = self.target.clock.seconds()
         is_old = is_fresh or now >= self._recheck_at
-        if self._abilities is None or is_old or bucket != self.bucket:
+        if self._capabilities is None or is_old or bucket != self.bucket:
             self._recheck_at, self.bucket = 0.0, bucket
             same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
             self.mirror = next(same, self.mirror)
             try:
-                self._abilities = await prepare(
+                self._capabilities = await prepare(
                     self.coordinator, bucket, self.mirror.remote, self.target
                 )
             except StoreRefused as error:
                 raise DeliveryFailed(str(error), is_down=True) from None
             self._recheck_at = now + RECHECK_S
-        return self._abilities
+        return self._capabilities

@@ -13,7 +13,7 @@ from xml.etree.ElementTree import Element
 import msgspec
 
 from dynamo.features.feed.rules.listening import REPLICATION
-from dynamo.features.mirrors.receive_from_cluster import Receiver, make_greeting
+from dynamo.features.mirrors.receive_from_cluster import OfferReceiver, make_greeting
 from dynamo.features.mirrors.remotes import read_remotes
 from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
@@ -235,6 +235,7 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
         access.require(action, call.bucket, key)
 
     bucket = await store.coordinator.find_bucket(call.bucket)
+    receiver = OfferReceiver(store.coordinator, store.encryption, bucket, request, require)
     # To join the pieces of a huge file may take longer than the sender waits.
-    replies = await to_the_end(Receiver(store.coordinator, bucket, request, require).take_all())
+    replies = await to_the_end(receiver.take_all())
     return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

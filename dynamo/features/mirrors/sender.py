@@ -1,4 +1,4 @@
-"""A mirror as its follower runs it. It sends changes, audits copies, and holds the last ones."""
+"""A mirror as its worker runs it. It sends changes, audits copies, and holds the last ones."""
 
 from __future__ import annotations
 
@@ -19,13 +19,20 @@ from dynamo.features.deliveries.rules.deliveries import (
     offer_ways_out,
 )
 from dynamo.features.feed.rules.changes import Change
+from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import PairedPage, read_page
-from dynamo.features.mirrors.replicator import Abilities, Copier
-from dynamo.features.mirrors.rules.audit_findings import Findings
-from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, BlindSpot, Caution, Risk, add_spot
+from dynamo.features.mirrors.replicator import Capabilities, Replicator
+from dynamo.features.mirrors.rules.audit_findings import AuditFindings
+from dynamo.features.mirrors.rules.last_copies import (
+    ROUGH_MS,
+    BlindSpot,
+    OverwriteGuard,
+    Risk,
+    add_spot,
+)
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, arrived_ms
 from dynamo.features.mirrors.s3_client.labels import label_in
-from dynamo.features.mirrors.source_bucket import Mismatch, Task, Wanted
+from dynamo.features.mirrors.source_bucket import SyncTask, WantedFile
 from dynamo.features.mirrors.sync_to_s3 import AT_ONCE
 from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.kernel.wire.protocol import TWIN_TRIES
@@ -56,10 +63,10 @@ log = make_logger()
 class MirrorSender:
     """Runs one mirror on this member. This is an `AuditingSender`."""
 
-    copier: Copier
+    replicator: Replicator
     audit_at: float = -inf
 
-    _findings: Findings = attrs.field(factory=Findings)
+    _findings: AuditFindings = attrs.field(factory=AuditFindings)
     _saved: bytes = b""
     _is_open: bool = False
     _opening: DeferredLock = attrs.field(factory=DeferredLock)
@@ -79,12 +86,12 @@ class MirrorSender:
     @property
     def address(self) -> str:
         """Return where the files go."""
-        return f"{self.copier.target.remote.url}/{self.copier.mirror.bucket}"
+        return f"{self.replicator.target.remote.url}/{self.replicator.mirror.bucket}"
 
     @property
     def batch_max(self) -> int:
         """Return the most changes that `send` takes."""
-        return self.copier.batch_max
+        return self.replicator.batch_max
 
     @property
     def alone_above(self) -> int:
@@ -104,7 +111,7 @@ class MirrorSender:
         findings, replace = self._findings, msgspec.structs.replace
         status = replace(
             status,
-            mirror=self.copier.mirror.id,
+            mirror=self.replicator.mirror.id,
             missed_ms=findings.missed_ms,
             omissions=findings.omissions,
         )
@@ -130,56 +137,56 @@ class MirrorSender:
         await self._opening.run(self._take_up)
 
     async def _take_up(self) -> None:
-        copier = self.copier
+        replicator = self.replicator
         if not self._is_open:
-            self._findings = await copier.memory.load_findings()
-        abilities = await copier.find_abilities()
+            self._findings = await replicator.stored.load_findings()
+        capabilities = await replicator.find_capabilities()
         if not self._is_open:
-            if abilities.greeting is None:
+            if capabilities.greeting is None:
                 # Such a store tells whole seconds. All old copies must lie in an earlier one.
-                await deferLater(copier.target.clock, 1.0)
-                abilities = await copier.find_abilities(is_fresh=True)
-            # Whatever arrived there before `abilities` was announced before these two reads.
-            announced_ms = await copier.memory.load_announced_ms()
-            self._findings = await copier.memory.load_findings()
-            self._begin(abilities, announced_ms)
-        has_changed = self._note_way(abilities)
+                await deferLater(replicator.target.clock, 1.0)
+                capabilities = await replicator.find_capabilities(is_fresh=True)
+            # Whatever arrived there before `capabilities` was announced before these two reads.
+            announced_ms = await replicator.stored.load_announced_ms()
+            self._findings = await replicator.stored.load_findings()
+            self._begin(capabilities, announced_ms)
+        has_changed = self._note_way(capabilities)
         if has_changed or not self._is_open:
             await self._save()
             self._is_open = True
 
-    def _begin(self, abilities: Abilities, announced_ms: int) -> None:
-        findings, mirror = self._findings, self.copier.mirror
+    def _begin(self, capabilities: Capabilities, announced_ms: int) -> None:
+        findings, mirror = self._findings, self.replicator.mirror
         is_new = not announced_ms and bool(mirror.deletes_since_ms)
-        if is_new and abilities.greeting is not None and abilities.greeting.has_mirrors:
+        if is_new and capabilities.greeting is not None and capabilities.greeting.has_mirrors:
             # What clients have written there since the mirror was added is no longer foreign.
-            added = BlindSpot(0, mirror.deletes_since_ms + abilities.offset_ms - SKEW_MS)
+            added = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
             findings.spots, announced_ms = add_spot(findings.spots, added), 1
         if findings.foreign_after_ms is not None or is_new:
-            findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, abilities.now_ms))
+            findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, capabilities.now_ms))
         self._begin_round()
         if findings.resumed_ms != mirror.resumed_ms:
             findings.resumed_ms, self._awaited = mirror.resumed_ms, inf
             findings.missed_ms = 0
             if mirror.verified_ms == mirror.resumed_ms:
                 findings.omissions = ()
-                self.copier.omissions.clear()
+                self.replicator.omissions.clear()
             if mirror.decided_ms == mirror.resumed_ms:
                 findings.held, findings.has_more_held = {}, False
 
-    def _note_way(self, abilities: Abilities) -> bool:
+    def _note_way(self, capabilities: Capabilities) -> bool:
         """Note from when on our copies can be recognized. Return True if that is news."""
-        findings, makes_offers = self._findings, abilities.greeting is not None
+        findings, makes_offers = self._findings, capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
-        if is_known or not self.copier.coordinator.view.protocol.all_speak(TWIN_TRIES):
+        if is_known or not self.replicator.coordinator.view.protocol.all_speak(TWIN_TRIES):
             return False
-        findings.foreign_after_ms, findings.makes_offers = abilities.now_ms, makes_offers
+        findings.foreign_after_ms, findings.makes_offers = capabilities.now_ms, makes_offers
         return True
 
     async def _save(self) -> None:
         encoded = msgspec.json.encode(self._findings)
         if encoded != self._saved:
-            await self.copier.memory.save_findings(self._findings)
+            await self.replicator.stored.save_findings(self._findings)
             self._saved = encoded
 
     # Sending.
@@ -188,7 +195,7 @@ class MirrorSender:
         """Return when the copies of these files are like their originals, or are held."""
         await self._open()
         files = [
-            Wanted(each.key, each.time_ms, each.version, is_missed=each.order == _MISSED)
+            WantedFile(each.key, each.time_ms, each.version, is_missed=each.order == _MISSED)
             for each in changes
         ]
         failed = {
@@ -199,18 +206,18 @@ class MirrorSender:
         if failed:
             raise FilesFailed(failed)
 
-    async def _copy(self, files: Sequence[Wanted], task: Task) -> dict[str, Mismatch]:
+    async def _copy(self, files: Sequence[WantedFile], task: SyncTask) -> dict[str, Mismatch]:
         """Do a task, carry out what somebody has decided, and note which files are held."""
-        copier, findings = self.copier, self._findings
-        caution = await copier.make_caution(findings)
-        found = await copier.copy(files, task, caution, note_sent=self._read_back)
-        decided = [w for w in files if w.key in found and self._is_decided(found[w.key], caution)]
+        replicator, findings = self.replicator, self._findings
+        guard = await replicator.make_guard(findings)
+        found = await replicator.copy(files, task, guard, note_sent=self._read_back)
+        decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
         for at in range(0, len(decided), AT_ONCE):
             some = decided[at : at + AT_ONCE]
-            done = await gather(self._carry_out(w, found[w.key], caution) for w in some)
+            done = await gather(self._carry_out(w, found[w.key], guard) for w in some)
             for wanted, mismatch in zip(some, done, strict=True):
                 found[wanted.key] = mismatch or Mismatch("different", is_mended=True)
-        findings.omissions = tuple(sorted({*findings.omissions, *copier.omissions}))
+        findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))
         was_stopped, had_held = findings.is_stopped, bool(findings.held)
         for wanted in files:
             mismatch = found.get(wanted.key)
@@ -222,7 +229,7 @@ class MirrorSender:
             log.warn(
                 "The mirror of {bucket!r} to {address} has stopped, because that side has files "
                 "that this one has lost. `dynamo mirror ls` shows the ways to go on.",
-                bucket=copier.bucket.name,
+                bucket=replicator.bucket.name,
                 address=self.address,
             )
         # After a stop, the audit finds the other lost files, or the changes that had to wait.
@@ -235,34 +242,36 @@ class MirrorSender:
             self.audit_at = -inf  # It stores the findings.
         return found
 
-    def _is_decided(self, mismatch: Mismatch, caution: Caution) -> bool:
-        decision = self.copier.mirror.decision
+    def _is_decided(self, mismatch: Mismatch, guard: OverwriteGuard) -> bool:
+        decision = self.replicator.mirror.decision
         if not (mismatch.is_held if decision == "overwrite" else decision and mismatch.risk):
             return False
-        return all(caution.time_of(copy) <= self._released_ms() for copy in mismatch.at_risk)
+        return all(guard.time_of(copy) <= self._released_ms() for copy in mismatch.at_risk)
 
     def _released_ms(self) -> int:
         # Other stores tell times in whole seconds.
-        return self.copier.mirror.decided_ms + (0 if self._findings.makes_offers else 1000)
+        return self.replicator.mirror.decided_ms + (0 if self._findings.makes_offers else 1000)
 
-    async def _carry_out(self, wanted: Wanted, held: Mismatch, caution: Caution) -> Mismatch | None:
+    async def _carry_out(
+        self, wanted: WantedFile, held: Mismatch, guard: OverwriteGuard
+    ) -> Mismatch | None:
         """Fetch the unknown copies of a file, or give them up. Return how it differs then."""
-        copier = self.copier
-        if copier.mirror.decision == "fetch":
+        replicator = self.replicator
+        if replicator.mirror.decision == "fetch":
             try:
-                await copier.fetch(wanted.key, held.at_risk, caution)
+                await replicator.fetch(wanted.key, held.at_risk, guard)
             except DynamoError as error:
                 if isinstance(error, DeliveryFailed) and error.is_down:
                     raise
                 return held._replace(difference="failed", reason=str(error), is_held=True)
-        released = attrs.evolve(caution, released_ms=self._released_ms(), is_stopped=False)
+        released = attrs.evolve(guard, released_ms=self._released_ms(), is_stopped=False)
         again = attrs.evolve(wanted, reported=None)
-        return (await copier.copy([again], "follow", released)).get(wanted.key)
+        return (await replicator.copy([again], "follow", released)).get(wanted.key)
 
     async def _read_back(self, key: str) -> None:
         """Find out once whether the other store keeps the labels of copies."""
         if self._findings.keeps_labels is None:
-            head = await self.copier.target.head(key)
+            head = await self.replicator.target.head(key)
             if head.status == 200 and self._findings.keeps_labels is None:
                 self._findings.keeps_labels = bool(label_in(head))
                 await self._save()
@@ -276,52 +285,52 @@ class MirrorSender:
 
     def _begin_round(self) -> None:
         self._findings.cursor, self._is_clean, self._wants_round = "", True, False
-        self._hurried_ms = self.copier.coordinator.wall_ms()
+        self._hurried_ms = self.replicator.coordinator.writer.wall_ms()
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
         """Look at the next page of both listings. Return the files that have to be sent."""
         await self._open()
-        copier, findings = self.copier, self._findings
-        now_ms, self.audit_at = copier.coordinator.wall_ms(), inf
+        replicator, findings = self.replicator, self._findings
+        now_ms, self.audit_at = replicator.coordinator.writer.wall_ms(), inf
         if self._wants_round:
             self._begin_round()
             self._awaited = inf
-        if findings.caught_up_ms < copier.mirror.deletes_since_ms:
+        if findings.caught_up_ms < replicator.mirror.deletes_since_ms:
             findings.caught_up_ms = now_ms
         try:
-            page = await read_page(copier, findings.cursor)
-            caution = await copier.make_caution(findings)
-            found = await self._copy(self._list_doubtful(page, caution, is_waiting), "audit")
+            page = await read_page(replicator, findings.cursor)
+            guard = await replicator.make_guard(findings)
+            found = await self._copy(self._list_doubtful(page, guard, is_waiting), "audit")
         except BaseException:
             self.audit_at = -inf
             raise
         failed = {key: each for key, each in found.items() if each.difference == "failed"}
         due = [key for key, each in found.items() if each.is_due and not is_waiting(key)]
-        # The follower tries again what the other store has refused, and shows it.
+        # The worker tries again what the other store has refused, and shows it.
         due += [key for key, each in failed.items() if not each.is_held and not is_waiting(key)]
         risks: set[Risk] = {each.risk for each in found.values() if each.risk}
         has_missed = self._note_missed(page, {key: found[key] for key in due}, now_ms)
         findings.pass_page(page.next, risks)
         self._is_clean &= not risks
-        self._plan_next(page, caution, has_missed=has_missed)
+        self._plan_next(page, guard, has_missed=has_missed)
         await self._save()
         unfetched = (f"{k} cannot be fetched. {m.reason}" for k, m in failed.items() if m.is_held)
         changes = [Change(key, "stored", None, "", now_ms, _MISSED) for key in sorted(due)]
         return Audited(changes, ends_round=page.next is None, trouble=next(unfetched, ""))
 
     def _list_doubtful(
-        self, page: PairedPage, caution: Caution, is_waiting: Callable[[str], bool]
-    ) -> list[Wanted]:
+        self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
+    ) -> list[WantedFile]:
         """Return the files of a page at which the audit has to look closer."""
         held, after = self._findings.held, self._findings.cursor
         files = [
-            sides.wanted(key, is_missed=True)
-            for key, sides in page.files.items()
-            if key in held or sides.is_doubtful(caution, self.copier.target.wall_ms())
-            if key in held or not is_waiting(key) or (sides.there and caution.spots)
+            pair.wanted(key, is_missed=True)
+            for key, pair in page.files.items()
+            if key in held or pair.is_doubtful(guard, self.replicator.target.wall_ms())
+            if key in held or not is_waiting(key) or (pair.there and guard.spots)
         ]
         gone = (key for key in held if key not in page.files and key > after)
-        return files + [Wanted(key) for key in gone if page.next is None or key <= page.next]
+        return files + [WantedFile(key) for key in gone if page.next is None or key <= page.next]
 
     def _note_missed(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
         """Note it if the other store has lost copies. Return True if an old file is due."""
@@ -335,8 +344,8 @@ class MirrorSender:
             self._findings.missed_ms = now_ms
         return bool(old)
 
-    def _plan_next(self, page: PairedPage, caution: Caution, *, has_missed: bool) -> None:
-        findings, now = self._findings, self.copier.target.clock.seconds()
+    def _plan_next(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
+        findings, now = self._findings, self.replicator.target.clock.seconds()
         self._awaited = max(0, self._awaited - 1)
         if has_missed and self._hurried_ms is not None:
             self._awaited = inf
@@ -346,7 +355,7 @@ class MirrorSender:
             since_ms = findings.foreign_after_ms
             if self._hurried_ms is not None and self._is_clean and since_ms is not None:
                 # All that others had stored there before this round is here too.
-                began_ms = self._hurried_ms + caution.offset_ms
+                began_ms = self._hurried_ms + guard.offset_ms
                 began_ms -= 0 if findings.makes_offers else ROUGH_MS
                 findings.foreign_after_ms = max(since_ms, began_ms)
             self._hurried_ms, self._awaited = None, 0

@@ -1,4 +1,4 @@
-"""The mirrors of all buckets, as the followers of the feed and the APIs see them."""
+"""The mirrors of all buckets, as the workers of the feed and the APIs see them."""
 
 from __future__ import annotations
 
@@ -9,16 +9,17 @@ import attrs
 import msgspec
 
 from dynamo.errors import Refused
-from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
+from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.rules.changes import EVERYTHING
 from dynamo.features.mirrors.remotes import Remotes
-from dynamo.features.mirrors.replicator import Abilities, Copier, prepare
+from dynamo.features.mirrors.replicator import Capabilities, Replicator, prepare
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, mirrors_of
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
 from dynamo.features.mirrors.sender import MirrorSender
-from dynamo.features.mirrors.stored_state import MirrorMemory
+from dynamo.features.mirrors.stored_state import StoredState
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 
@@ -28,8 +29,8 @@ AT_ONCE = 8
 TIMEOUT_S = 30.0
 """Seconds for which a remote may be silent."""
 
-COPIERS_MAX = 64
-"""Copiers that are kept, so that the follower and a verification share one bandwidth."""
+REPLICATORS_MAX = 64
+"""Replicators that are kept, so that the worker and a verification share one bandwidth."""
 
 
 @attrs.define(eq=False)
@@ -37,13 +38,14 @@ class Mirrors:
     """The part of a node that copies buckets to remotes. This is a `TargetKind`."""
 
     coordinator: Coordinator
-    outbound: Outbound
+    encryption: Encryption
+    http: HttpClients
     keep_s: float
     remotes: Remotes = attrs.field(init=False)
-    _copiers: dict[tuple[bytes, str, Remote], Copier] = attrs.field(factory=dict)
+    _replicators: dict[tuple[bytes, str, Remote], Replicator] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        self.remotes = Remotes(self.coordinator.buckets, self.coordinator.encryption.sealing)
+        self.remotes = Remotes(self.coordinator.buckets, self.encryption.sealing)
 
     @property
     def kind(self) -> Kind:
@@ -85,33 +87,33 @@ class Mirrors:
         """Return the sender of a delivery."""
         for mirror in mirrors_of(bucket.properties):
             if self.delivery_of(bucket, mirror).id == delivery.id:
-                return MirrorSender(self.find_copier(bucket, mirror))
+                return MirrorSender(self.find_replicator(bucket, mirror))
         raise DeliveryFailed("The mirror was changed.", is_down=True)
 
-    def find_copier(self, bucket: Bucket, mirror: MirrorRule) -> Copier:
-        """Return the copier of a mirror. Raise `DeliveryFailed` if its remote is gone."""
+    def find_replicator(self, bucket: Bucket, mirror: MirrorRule) -> Replicator:
+        """Return the replicator of a mirror. Raise `DeliveryFailed` if its remote is gone."""
         remote = self.remotes.all().get(mirror.remote)
         if remote is None or not remote.is_for(bucket, mirror.bucket):
             why = f"No operator has allowed the remote {mirror.remote!r} for this mirror."
             raise DeliveryFailed(why, is_down=True)
-        # With a new key, a copier goes on with its uploads. Temporary keys change every hour.
+        # With a new key, a replicator goes on with its uploads. Temporary keys change every hour.
         keyless = msgspec.structs.replace(remote, key_id="", secret=b"")
         name = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless)
-        if name not in self._copiers:
-            if len(self._copiers) >= COPIERS_MAX:
-                del self._copiers[next(iter(self._copiers))]
+        if name not in self._replicators:
+            if len(self._replicators) >= REPLICATORS_MAX:
+                del self._replicators[next(iter(self._replicators))]
             target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
-            place = remote.url, mirror.bucket, mirror.prefix
-            memory = MirrorMemory(self.coordinator, bucket.name, place)
-            self._copiers[name] = Copier(
-                self.coordinator, bucket, mirror, target, memory, self.keep_s
+            destination = remote.url, mirror.bucket, mirror.prefix
+            stored = StoredState(self.coordinator, bucket.name, destination)
+            self._replicators[name] = Replicator(
+                self.coordinator, bucket, mirror, target, stored, self.encryption, self.keep_s
             )
-        self._copiers[name].target.remote = remote
-        return self._copiers[name]
+        self._replicators[name].target.remote = remote
+        return self._replicators[name]
 
     async def try_route(
         self, source: Bucket, route: tuple[str, str, str], remote: Remote
-    ) -> Abilities:
+    ) -> Capabilities:
         """Return what the bucket of a `MirrorRule.route` can do. If it is missing, make it."""
         name, there, prefix = route
         target = self.open_bucket(remote, there, prefix)
@@ -123,11 +125,11 @@ class Mirrors:
     def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucket:
         """Return a bucket at a remote. Raise `ValueError` if its URL or `ca` is not valid."""
         return RemoteBucket(
-            client=self.outbound.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
+            client=self.http.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
             remote=remote,
-            find_secret=self.remotes.secret_of,
+            remotes=self.remotes,
             name=name,
             prefix=prefix,
-            clock=self.outbound.reactor,
-            wall_ms=self.coordinator.wall_ms,
+            clock=self.http.reactor,
+            wall_ms=self.coordinator.writer.wall_ms,
         )

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Literal, NamedTuple
+from collections.abc import AsyncGenerator
+from typing import Literal
 
 import attrs
 import msgspec
 
-from dynamo.errors import DynamoError, NotReady
+from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.backlog import SMALL_BYTES
 from dynamo.features.feed.rules.copies import last_stamp
-from dynamo.features.mirrors.rules.last_copies import Copy, Known, Risk, Ruling
-from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.features.mirrors.rules.last_copies import KnownState
+from dynamo.features.mirrors.stored_state import StoredState
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
@@ -32,91 +31,15 @@ CATCH_UP_MS = 600_000
 ABSENT = Version("", 0, 0, b"", 0, "", deleted=True)
 """The state of a record that has no version. Its delete has no time, so it is older than all."""
 
-NO_RECORD = Known(None)
+NO_RECORD = KnownState(None)
 
-Task = Literal["follow", "audit", "compare", "repair"]
+SyncTask = Literal["follow", "audit", "compare", "repair"]
 """The reason to look at a file: it has changed, the mirror's audit doubts its copy, or somebody
 verifies the mirror. Only the first and the last change anything."""
 
-Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
-"""The ways in which a copy can differ.
-
-`partial`: it has the content, but not all else. `kept`: its original is gone, and such deletes are
-not copied. `failed`: it could not be made or compared.
-"""
-
-
-class Mismatch(NamedTuple):
-    """A file whose copy was not like the original."""
-
-    difference: Difference
-    is_mended: bool = False
-    reason: str = ""
-
-    is_due: bool = False
-    """True if the mirror would mend it by itself."""
-
-    is_held: bool = False
-    """True if the mirror leaves it because of `risk`, until somebody decides."""
-
-    risk: Risk = ""
-    at_risk: tuple[Copy, ...] = ()
-    """The copies that this side does not know, the oldest first."""
-
-    refused_bytes: int | None = None
-    """The size of what the other store has not taken. None if it failed for another reason."""
-
-
-def join_mismatches(one: Mismatch | None, other: Mismatch) -> Mismatch:
-    """Return what two versions say about their file. What is still wrong with it counts most."""
-    if one is None:
-        return other
-
-    def weight(each: Mismatch) -> tuple[bool, ...]:
-        is_left = not each.is_mended and each.difference != "kept"
-        return each.difference == "failed", each.is_held, is_left, each.is_mended
-
-    return max(one, other, key=weight)._replace(
-        is_due=one.is_due or other.is_due,
-        risk=max(one.risk, other.risk),
-        at_risk=one.at_risk + other.at_risk,
-    )
-
-
-def explain_ruling(
-    ruling: Ruling, risk: Risk, copy: Copy, difference: Difference = "different"
-) -> Mismatch:
-    """Return the mismatch of a file whose copy has got a ruling."""
-    difference = "newer" if risk == "lost" and difference != "extra" else difference
-    return Mismatch(
-        "kept" if ruling == "kept" else difference,
-        is_due=ruling == "go",
-        is_held=ruling == "hold",
-        risk=risk,
-        at_risk=(copy,) if risk else (),
-    )
-
-
-def is_outage(error: DynamoError, size: int) -> bool:
-    """Return True if the failure of a file of this size is one of the whole store.
-
-    A store that has no room for a large file may still take small ones, and deletes.
-    """
-    is_full = isinstance(error, StoreRefused) and (
-        error.status == 507 or "QuotaExceeded" in error.store_code
-    )
-    is_down = isinstance(error, DeliveryFailed) and error.is_down
-    return is_down and not (is_full and size > SMALL_BYTES)
-
-
-def explain_failure(error: DynamoError, size: int) -> Mismatch:
-    """Return the mismatch of a file of this size that has failed."""
-    is_refusal = isinstance(error, DeliveryFailed)
-    return Mismatch("failed", reason=str(error), refused_bytes=size if is_refusal else None)
-
 
 @attrs.frozen
-class Wanted:
+class WantedFile:
     """A file to look at."""
 
     key: str
@@ -141,7 +64,7 @@ class Original:
     found: ReadResult | None = None
     """The read that has shown the version with its content, None after a scan."""
 
-    known: Known = NO_RECORD
+    known: KnownState = NO_RECORD
     """What the record proves about a copy."""
 
     sender: str = ""
@@ -149,21 +72,21 @@ class Original:
 
 
 @attrs.frozen
-class Originals:
+class SourceBucket:
     """Reads the files of one bucket."""
 
     coordinator: Coordinator
     bucket: Bucket
 
-    announce: Callable[[int], Awaitable[None]] | None = None
-    """Is called with the stamp of each state that is read, before it can be sent."""
+    stored: StoredState | None = None
+    """Learns the stamp of each state that is read, before it can be sent. None if none is sent."""
 
     sender: str = ""
 
     reported_after_ms: int | None = None
     """A delete without a stamp counts if the feed has reported it after this time."""
 
-    async def read(self, wanted: Wanted) -> list[Original]:
+    async def read(self, wanted: WantedFile) -> list[Original]:
         """Return the state of each record of a file, the oldest version first."""
         if not versioning_of(self.bucket.properties):
             return [await self.read_one(wanted, NULL)]
@@ -187,12 +110,12 @@ class Originals:
             in_flight.leave(since)
         if not any(each.version.stamp >= _stamp(wanted.reported) for each in found):
             self._wait_for_owners(wanted)
-        if found and self.announce is not None:
+        if found:
             await self.announce(max(each.known.stamp or 0 for each in found))
         found.reverse()  # Ids sort newest first, and several may have the same stamp.
         return sorted(found, key=_place)
 
-    async def read_one(self, wanted: Wanted, version_id: str) -> Original:
+    async def read_one(self, wanted: WantedFile, version_id: str) -> Original:
         """Return the state of one record, with the content."""
         found = await self.coordinator.get(
             self.bucket.name, wanted.key, options=STRICT, version_id=version_id
@@ -204,20 +127,24 @@ class Originals:
         if not is_known and record.newest_stamp() < _stamp(told):
             self._wait_for_owners(wanted)
         original = attrs.evolve(self._describe(wanted, version_id, record), found=found)
-        if self.announce is not None:
-            await self.announce(original.known.stamp or 0)
+        await self.announce(original.known.stamp or 0)
         return original
 
-    async def read_again(self, wanted: Wanted, version_id: str) -> Original:
+    async def announce(self, stamp: int) -> None:
+        """Return when it is stored that states up to this stamp may have been sent."""
+        if self.stored is not None:
+            await self.stored.announce(stamp)
+
+    async def read_again(self, wanted: WantedFile, version_id: str) -> Original:
         """Return the present state of one record, whatever the feed has reported."""
         return await self.read_one(attrs.evolve(wanted, reported=None), version_id)
 
-    def _describe(self, wanted: Wanted, version_id: str, record: Record) -> Original:
+    def _describe(self, wanted: WantedFile, version_id: str, record: Record) -> Original:
         version, keeps_latest = _state_of(record), self.bucket.properties.conflicts == "latest"
         if record.versions:
             live = {(each.actor, each.counter) for each in record.versions}
             has_replaced = any(dot not in live for dot in record.context.items())
-            known = Known(
+            known = KnownState(
                 max(last_stamp(Record({}, record.versions)), _id_stamp(version_id)),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
@@ -226,12 +153,12 @@ class Originals:
             # Such a tombstone has no stamp, and may be purged at once.
             after_ms = self.reported_after_ms
             is_reported = after_ms is not None and wanted.changed_ms >= after_ms
-            known = Known(0, may_step_back=True, is_reported=is_reported)
+            known = KnownState(0, may_step_back=True, is_reported=is_reported)
         else:
             known = NO_RECORD
         return Original(wanted.key, version_id, version, known=known, sender=self.sender)
 
-    def _wait_for_owners(self, wanted: Wanted) -> None:
+    def _wait_for_owners(self, wanted: WantedFile) -> None:
         """Raise `NotReady` if the owners may still get the version that the feed has reported."""
         is_young = self.coordinator.wall_ms() < wanted.changed_ms + CATCH_UP_MS
         if wanted.reported is not None and is_young:
@@ -241,7 +168,7 @@ class Originals:
         """Return the present state of the same record, with the content."""
         if original.found is not None:
             return original
-        return await self.read_one(Wanted(original.key), original.id)
+        return await self.read_one(WantedFile(original.key), original.id)
 
     async def stream(
         self, original: Original, start: int, stop: int, *, as_stored: bool = False

@@ -1,7 +1,8 @@
-"""The memory of a mirror about its copies, in companion records of the bucket.
+"""The state of a mirror that outlives its worker: what it has sent, and what its audit has found.
 
-The records are named after the place of the copies, and stay when the mirror ends. So a mirror that
-is added again knows its old copies. They are put back with the files, and that is their purpose.
+It lies in companion records of the bucket. They are named after the destination of the copies, and
+stay when the mirror ends. So a mirror that is added again knows its old copies. They are put back
+from snapshots with the files, and that is their purpose.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ import attrs
 import msgspec
 from twisted.internet.defer import DeferredLock
 
-from dynamo.features.deliveries.rules.deliveries import PROGRESS_MARK
-from dynamo.features.mirrors.receive_from_cluster import body_of
-from dynamo.features.mirrors.rules.audit_findings import Findings
+from dynamo.features.mirrors.rules.audit_findings import AuditFindings
+from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 RENEW_MS = 1000
@@ -30,13 +31,13 @@ T = TypeVar("T")
 
 
 @attrs.define(eq=False)
-class MirrorMemory:
+class StoredState:
     """The records of one mirror. All methods raise the errors of `Coordinator`."""
 
     coordinator: Coordinator
     bucket: str
 
-    place: tuple[str, str, str]
+    destination: tuple[str, str, str]
     """The URL, the bucket there, and the prefix."""
 
     _announced_ms: int = 0
@@ -59,16 +60,16 @@ class MirrorMemory:
         """Return the time of the youngest state that may have been sent, or 0."""
         return await self._load("sent", int) or 0
 
-    async def load_findings(self) -> Findings:
+    async def load_findings(self) -> AuditFindings:
         """Return what the mirror's audits have found."""
-        return await self._load("findings", Findings) or Findings()
+        return await self._load("findings", AuditFindings) or AuditFindings()
 
-    async def save_findings(self, findings: Findings) -> None:
+    async def save_findings(self, findings: AuditFindings) -> None:
         """Store the findings as they are at the moment of the call."""
         await self._save("findings", findings)
 
     def _key(self, name: str) -> str:
-        digest = blake2b(msgspec.json.encode(self.place), digest_size=8).hexdigest()
+        digest = blake2b(msgspec.json.encode(self.destination), digest_size=8).hexdigest()
         return f"{PROGRESS_MARK}place/{digest}/{name}"
 
     async def _load(self, name: str, kind: type[T]) -> T | None:
@@ -79,5 +80,7 @@ class MirrorMemory:
         return None
 
     async def _save(self, name: str, value: object) -> None:
-        upload = Upload(body=body_of(msgspec.json.encode(value)), is_counted=True, is_plain=True)
+        upload = Upload(
+            body=BufferedBody(msgspec.json.encode(value)), is_counted=True, is_plain=True
+        )
         await self.coordinator.put(self.bucket, self._key(name), upload, options=_WRITE)

@@ -15,10 +15,18 @@ from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.encryption.service import key_kind
+from dynamo.features.encryption.service import Encryption, key_kind
 from dynamo.features.feed.rules.listening import KEEP_S
+from dynamo.features.mirrors.mismatches import (
+    Difference,
+    Mismatch,
+    explain_failure,
+    explain_ruling,
+    is_outage,
+    join_mismatches,
+)
 from dynamo.features.mirrors.read_copies import ContentCheck
-from dynamo.features.mirrors.rules.last_copies import Caution, Copy
+from dynamo.features.mirrors.rules.last_copies import Copy, OverwriteGuard
 from dynamo.features.mirrors.rules.offers import (
     BODY_BYTES_MAX,
     OFFERS_MAX,
@@ -38,16 +46,10 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
 )
 from dynamo.features.mirrors.source_bucket import (
     ABSENT,
-    Difference,
-    Mismatch,
     Original,
-    Originals,
-    Task,
-    Wanted,
-    explain_failure,
-    explain_ruling,
-    is_outage,
-    join_mismatches,
+    SourceBucket,
+    SyncTask,
+    WantedFile,
 )
 from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.kernel.coordinator.requests import STRICT
@@ -69,10 +71,10 @@ class GreetingOutdated(DeliveryFailed):
     """The other bucket is no longer as its greeting has said, so other rules apply."""
 
 
-class _Wish(NamedTuple):
+class _Resend(NamedTuple):
     """A state that is to be offered again, with its content."""
 
-    wanted: Wanted
+    wanted: WantedFile
     state: Original
 
     over: int | None = None
@@ -81,17 +83,18 @@ class _Wish(NamedTuple):
 
 
 @attrs.define(eq=False)
-class Offering:
+class ClusterSync:
     """One look at some files of a mirror."""
 
-    originals: Originals
+    source: SourceBucket
     target: RemoteBucket
+    encryption: Encryption
     site: str
     """Names the bucket of the originals."""
 
     greeting: Greeting
-    caution: Caution
-    task: Task
+    guard: OverwriteGuard
+    task: SyncTask
     contents: ContentCheck | None = None
     _mismatches: dict[str, Mismatch] = attrs.field(factory=dict)
 
@@ -99,11 +102,11 @@ class Offering:
     def _is_trial(self) -> bool:
         return self.task in ("audit", "compare")
 
-    async def copy(self, files: Sequence[Wanted]) -> dict[str, Mismatch]:
+    async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
         """Bring the copies of these files up to date, or compare them. Return what differed."""
         read = await gather(self._read(wanted) for wanted in files)
         states = [(w, state) for w, some in zip(files, read, strict=True) for state in some]
-        wishes: list[_Wish] = []
+        resends: list[_Resend] = []
         for at in range(0, len(states), OFFERS_MAX):
             some = states[at : at + OFFERS_MAX]
             replies = await self._offer([self._first_offer(state) for _, state in some])
@@ -112,23 +115,23 @@ class Offering:
                     "The other bucket has got a mirror, or lost it.", is_down=True
                 )
             pairs = zip(some, replies, strict=True)
-            made = await gather(self._guarded(s, self._weigh(w, s, r)) for (w, s), r in pairs)
-            wishes += [wish for wish in made if wish is not None and not self._is_trial]
+            made = await gather(self._for_one_file(s, self._weigh(w, s, r)) for (w, s), r in pairs)
+            resends += [resend for resend in made if resend is not None and not self._is_trial]
         # Small files go together, and need not wait for large ones.
-        together: list[_Wish] = []
-        for wish in sorted(wishes, key=lambda wish: wish.state.version.size):
-            size = sum(each.state.version.size for each in (*together, wish))
+        together: list[_Resend] = []
+        for resend in sorted(resends, key=lambda resend: resend.state.version.size):
+            size = sum(each.state.version.size for each in (*together, resend))
             if together and (size > BODY_BYTES_MAX or len(together) == OFFERS_MAX):
-                await self._fulfil(together)
+                await self._resend(together)
                 together = []
-            together.append(wish)
-        await self._fulfil(together)
+            together.append(resend)
+        await self._resend(together)
         return self._mismatches
 
-    async def _read(self, wanted: Wanted) -> list[Original]:
+    async def _read(self, wanted: WantedFile) -> list[Original]:
         """Return the states of a file that are to be offered."""
         try:
-            states = await self.originals.read(wanted)
+            states = await self.source.read(wanted)
         except DynamoError as error:
             self._note(wanted.key, explain_failure(error, 0))
             return []
@@ -136,13 +139,13 @@ class Offering:
         states += [Original(wanted.key, version_id, ABSENT) for version_id in unknown]
         return [state for state in states if self._is_offered(wanted, state)]
 
-    def _is_offered(self, wanted: Wanted, state: Original) -> bool:
-        version, deletes = state.version, self.caution.deletes
+    def _is_offered(self, wanted: WantedFile, state: Original) -> bool:
+        version, deletes = state.version, self.guard.deletes
         if is_delete_marker(version):
             # The marker `null` would replace a version.
             return deletes == "all" or (deletes == "markers" and state.id != NULL)
         if version.deleted and not self._is_trial:
-            is_free = self.caution.unasked_after_ms(state.key, state.known) is not None
+            is_free = self.guard.unasked_after_ms(state.key, state.known) is not None
             if deletes == "none" or not (self.greeting.now_ms or is_free or not version.stamp):
                 return False
         if self.task in ("compare", "repair") or not version.notes:
@@ -154,7 +157,7 @@ class Offering:
             return True
         return not is_echo(version, make_offer(state.key, state.id, version), self.greeting.site)
 
-    async def _weigh(self, wanted: Wanted, state: Original, reply: Reply) -> _Wish | None:
+    async def _weigh(self, wanted: WantedFile, state: Original, reply: Reply) -> _Resend | None:
         """Note what the first reply says about a file. Return what is to be sent, if anything."""
         if reply.verdict == "has" and self.task in ("compare", "repair"):
             return await self._look_closer(state, reply)
@@ -163,9 +166,9 @@ class Offering:
             return None
         if reply.verdict == "newer":
             # The newer copy may be that of a write which this node has not read yet.
-            old, state = state, await self.originals.read_again(wanted, state.id)
+            old, state = state, await self.source.read_again(wanted, state.id)
             if state.version.place != old.version.place and state.version.stamp >= reply.stamp:
-                return _Wish(wanted, state)
+                return _Resend(wanted, state)
             if not self._may_overrule(reply):
                 if reply.has_file:
                     # What others have written there is on its way here, so nobody has to decide.
@@ -179,13 +182,13 @@ class Offering:
         if not reply.has_file:
             if not state.version.deleted:
                 self._note_trial(state, Mismatch("missing", is_due=True))
-            return _Wish(wanted, state, reply.stamp if reply.verdict == "newer" else None)
+            return _Resend(wanted, state, reply.stamp if reply.verdict == "newer" else None)
         mismatch = self._judge(state, reply)
         if not mismatch.is_due:
             self._note(state.key, mismatch)
             return None
         self._note_trial(state, mismatch)
-        return _Wish(wanted, state, reply.stamp)
+        return _Resend(wanted, state, reply.stamp)
 
     def _judge(self, state: Original, reply: Reply) -> Mismatch:
         """Return what a live copy that differs means for its file."""
@@ -198,7 +201,7 @@ class Offering:
             state.id if self.greeting.has_versions else "",
             reply.is_marker,
         )
-        ruling, risk = self.caution.rule(state.key, copy, state.known)
+        ruling, risk = self.guard.rule(state.key, copy, state.known)
         difference: Difference = "different"
         if state.version.deleted or (reply.verdict == "newer" and not reply.is_yours):
             difference = "extra" if state.version.deleted else "newer"
@@ -206,7 +209,7 @@ class Offering:
         is_unknown_marker = copy.is_marker and state.known.stamp is None
         return mismatch._replace(at_risk=(copy,)) if is_unknown_marker else mismatch
 
-    async def _look_closer(self, state: Original, reply: Reply) -> _Wish | None:
+    async def _look_closer(self, state: Original, reply: Reply) -> _Resend | None:
         """Compare the rest of a copy that is the same version as its original."""
         version, reason = state.version, ""
         if reply.has_other_notes:
@@ -220,17 +223,19 @@ class Offering:
         is_left = self.task == "compare" or may_come_back or not self.greeting.now_ms
         if is_left:
             self._note(state.key, Mismatch("different", reason=reason))
-        return None if is_left else _Wish(Wanted(state.key), state, reply.stamp, is_forced=True)
+        return (
+            None if is_left else _Resend(WantedFile(state.key), state, reply.stamp, is_forced=True)
+        )
 
     def _may_overrule(self, reply: Reply) -> bool:
         """Return False if the newer state that the receiver has will stay in any case."""
         if not self.greeting.has_mirrors:
             return True
-        if reply.is_yours and 0 < wall_ms_of(reply.stamp) <= self.caution.released_ms:
+        if reply.is_yours and 0 < wall_ms_of(reply.stamp) <= self.guard.released_ms:
             return True
         # What is stored there may come back. So a read here must never go back in time by chance.
-        bucket = self.originals.bucket
-        quorum = self.originals.coordinator.quorum_for(bucket, STRICT, "read")
+        bucket = self.source.bucket
+        quorum = self.source.coordinator.quorum_for(bucket, STRICT, "read")
         return reply.is_yours and (quorum.is_exact or not quorum.keeps_latest)
 
     def _first_offer(self, state: Original) -> Offer:
@@ -245,21 +250,23 @@ class Offering:
         offer = replace(
             make_offer(state.key, state.id, state.version),
             is_careful=True,
-            unasked_after_ms=self.caution.unasked_after_ms(state.key, state.known),
+            unasked_after_ms=self.guard.unasked_after_ms(state.key, state.known),
         )
         if offer.is_deleted or key_kind(state.version) != "cluster":
             return offer
         meta = {name: text for name, text in offer.meta.items() if name != KEY_META}
-        key = self.originals.coordinator.encryption.content_key(state.version)
+        key = self.encryption.content_key(state.version)
         return replace(offer, meta=meta, content_key=key)
 
-    async def _fulfil(self, wishes: Sequence[_Wish]) -> None:
+    async def _resend(self, resends: Sequence[_Resend]) -> None:
         """Offer states again, with their contents."""
-        made = await gather(self._guarded(wish.state, self._full_offer(wish)) for wish in wishes)
+        made = await gather(
+            self._for_one_file(resend.state, self._full_offer(resend)) for resend in resends
+        )
         ready = [each for each in made if each is not None]
         replies = await self._offer([offer for _, offer in ready]) if ready else []
         for (state, offer), reply in zip(ready, replies, strict=True):
-            await self._guarded(state, self._finish(state, offer, reply))
+            await self._for_one_file(state, self._finish(state, offer, reply))
 
     async def _finish(self, state: Original, offer: Offer, reply: Reply) -> None:
         if reply.upload_id:
@@ -269,7 +276,7 @@ class Offering:
         # Another sender may have been faster.
         self._note_end(state, replace(reply, verdict="stored") if reply.verdict == "has" else reply)
 
-    async def _guarded(self, state: Original, work: Awaitable[T]) -> T | None:
+    async def _for_one_file(self, state: Original, work: Awaitable[T]) -> T | None:
         """Return the result of some work for a file. If it fails for that file alone, note that."""
         try:
             return await work
@@ -279,27 +286,27 @@ class Offering:
             self._note(state.key, explain_failure(error, state.version.size))
             return None
 
-    async def _full_offer(self, wish: _Wish) -> tuple[Original, Offer] | None:
+    async def _full_offer(self, resend: _Resend) -> tuple[Original, Offer] | None:
         """Return the present state of a record with its offer, or None if there is no need."""
-        originals, state = self.originals, await self.originals.load(wish.state)
-        if not self._is_offered(wish.wanted, state):
+        source, state = self.source, await self.source.load(resend.state)
+        if not self._is_offered(resend.wanted, state):
             return None
         version, offer = state.version, self._describe(state)
         # The ruling was about the state that was read first.
         if (version.place, version.deleted) == (
-            wish.state.version.place,
-            wish.state.version.deleted,
+            resend.state.version.place,
+            resend.state.version.deleted,
         ):
-            offer = replace(offer, over=wish.over, is_forced=wish.is_forced)
-        if offer.over is not None and offer.over >= offer.stamp and originals.announce is not None:
-            await originals.announce(offer.over + 1)  # The copy gets this stamp.
+            offer = replace(offer, over=resend.over, is_forced=resend.is_forced)
+        if offer.over is not None and offer.over >= offer.stamp:
+            await source.announce(offer.over + 1)  # The copy gets this stamp.
         if version.deleted:
             return state, offer
         if version.size <= BODY_BYTES_MAX and PARTS_META not in version.meta:
-            async with aclosing(originals.stream(state, 0, version.size, as_stored=True)) as pieces:
+            async with aclosing(source.stream(state, 0, version.size, as_stored=True)) as pieces:
                 return state, replace(offer, body=b"".join([piece async for piece in pieces]))
         assert state.found is not None
-        parts = await originals.coordinator.parts(state.found, version)
+        parts = await source.coordinator.parts(state.found, version)
         return state, replace(
             offer,
             content_id=blake2b(b"".join(version.chunks), digest_size=16).hexdigest(),
@@ -312,7 +319,7 @@ class Offering:
         step = piece_bytes(offer.size)
         for number in sorted(set(reply.lacking) & set(range(1, offer.pieces + 1))):
             start, stop = (number - 1) * step, min(number * step, offer.size)
-            pieces = partial(self.originals.stream, state, start, stop, as_stored=True)
+            pieces = partial(self.source.stream, state, start, stop, as_stored=True)
             body = await read_payload(pieces, stop - start)
             await self.target.put_part(offer.key, reply.upload_id, number, body)
         return (await self._offer([offer]))[0]

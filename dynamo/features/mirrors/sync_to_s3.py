@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 
 import attrs
 
@@ -17,8 +16,16 @@ from dynamo.errors import DynamoError
 from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
+from dynamo.features.mirrors.mismatches import (
+    Difference,
+    Mismatch,
+    explain_failure,
+    explain_ruling,
+    is_outage,
+    join_mismatches,
+)
 from dynamo.features.mirrors.read_copies import ContentCheck, describe_head, describe_listed
-from dynamo.features.mirrors.rules.last_copies import Caution, Copy, Known
+from dynamo.features.mirrors.rules.last_copies import Copy, KnownState, OverwriteGuard
 from dynamo.features.mirrors.rules.version_plan import (
     EXPIRY_MIN_MS,
     FOREIGN,
@@ -42,16 +49,10 @@ from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
 from dynamo.features.mirrors.source_bucket import (
     NO_RECORD,
     VERSIONS_MAX,
-    Difference,
-    Mismatch,
     Original,
-    Originals,
-    Task,
-    Wanted,
-    explain_failure,
-    explain_ruling,
-    is_outage,
-    join_mismatches,
+    SourceBucket,
+    SyncTask,
+    WantedFile,
 )
 from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.features.tags.rules import TAGS, tags_of
@@ -59,7 +60,7 @@ from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 
 ROUNDS_MAX = 4
-"""Times that a file is written in a row. If it still differs, it waits for its next turn."""
+"""Times that a file is written in a row. If it still differs, it waits for its next try."""
 
 LABELS_MAX = 10_000
 """Labels of versions that a mirror remembers."""
@@ -85,17 +86,17 @@ Outcome = tuple[Mismatch | None, bool]
 
 
 @attrs.define(eq=False)
-class Matching:
+class S3Sync:
     """One look at some files of a mirror."""
 
-    originals: Originals
+    source: SourceBucket
     uploader: Uploader
     labels: Labels
     copies_versions: bool
     """True if both buckets keep versions. Otherwise only the current one is copied."""
 
-    caution: Caution
-    task: Task
+    guard: OverwriteGuard
+    task: SyncTask
     contents: ContentCheck | None = None
 
     note_sent: Callable[[str], Awaitable[None]] | None = None
@@ -112,17 +113,17 @@ class Matching:
     def _target(self) -> RemoteBucket:
         return self.uploader.target
 
-    async def copy(self, files: Sequence[Wanted]) -> dict[str, Mismatch]:
+    async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
         """Bring the copies of these files up to date, or compare them. Return what differed."""
         found: list[Mismatch | None] = []
         for at in range(0, len(files), AT_ONCE):
             found += await gather(map(self._copy_one, files[at : at + AT_ONCE]))
         return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
 
-    async def _copy_one(self, wanted: Wanted) -> Mismatch | None:
+    async def _copy_one(self, wanted: WantedFile) -> Mismatch | None:
         first: Mismatch | None = None
         try:
-            if why := await self.uploader.prober.explain_name(wanted.key):
+            if why := await self.uploader.probes.explain_name(wanted.key):
                 if await self._is_there(wanted):
                     raise DeliveryFailed(why)
                 return None
@@ -143,19 +144,19 @@ class Matching:
                 raise
             return explain_failure(error, size)
 
-    async def _is_there(self, wanted: Wanted) -> bool:
-        return _current_of(await self.originals.read(wanted)) is not None
+    async def _is_there(self, wanted: WantedFile) -> bool:
+        return _current_of(await self.source.read(wanted)) is not None
 
-    async def _match_current(self, wanted: Wanted, tries: int) -> Outcome:
+    async def _match_current(self, wanted: WantedFile, tries: int) -> Outcome:
         """Make the copy like the current version. `tries` counts the rounds before this one."""
-        key, ask = wanted.key, self._target.ask
+        key = wanted.key
         head = await self._target.head(key)
         has_copy, is_folder = head.status != 404, key.endswith("/")
         if has_copy and is_folder:
             # Some stores answer for each folder that has files, and fail conditions because of it.
             listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
             has_copy = any(each.key == key for each in listed)
-        states = await self.originals.read(wanted)
+        states = await self.source.read(wanted)
         original = _current_of(states)
         found: Mismatch | None = Mismatch("missing", is_due=True)
         if original is None and not self._is_trial:
@@ -167,8 +168,8 @@ class Matching:
             if found is None or self._is_trial or tries:
                 return found or await self._match_tags(original, {}), True
         elif has_copy:
-            copy = describe_head(head, self.originals.sender)
-            ruling, risk = self.caution.rule(key, copy, _known_of(states, original))
+            copy = describe_head(head, self.source.sender)
+            ruling, risk = self.guard.rule(key, copy, _known_of(states, original))
             found = explain_ruling(ruling, risk, copy, "different" if original else "extra")
             if not found.is_due:
                 return found, True
@@ -181,20 +182,20 @@ class Matching:
         condition = {} if is_folder else condition
         try:
             if original is None:
-                await self.uploader.as_far_as_known(partial(ask, "DELETE", key), condition)
-            elif not (loaded := await self.originals.load(original)).version.deleted:
+                await self.uploader.delete(key, condition)
+            elif not (loaded := await self.source.load(original)).version.deleted:
                 await self._put(loaded, condition)
         except StoreRefused as error:
             if error.store_code == "NoSuchKey" or error.status in (409, 412):
                 return found, False
             raise
-        is_same = _summary(_current_of(await self.originals.read(wanted))) == _summary(original)
+        is_same = _summary(_current_of(await self.source.read(wanted))) == _summary(original)
         # A repair looks at what it has sent.
         return found, is_same and not (self.task == "repair" and original and not tries)
 
     async def _put(self, original: Original, condition: Headers) -> TargetAnswer:
         self._sizes[original.key] = original.version.size
-        answer = await self.uploader.put(self.originals, original, condition)
+        answer = await self.uploader.put(self.source, original, condition)
         if self.note_sent is not None:
             await self.note_sent(original.key)
         return answer
@@ -217,18 +218,18 @@ class Matching:
             return Mismatch("partial", reason=f"It differs in {', '.join(names)}."[:500])
         return None
 
-    async def _match_versions(self, wanted: Wanted, tries: int) -> Outcome:
+    async def _match_versions(self, wanted: WantedFile, tries: int) -> Outcome:
         """Make the versions there like those here, as `_match_current` does with one."""
         key, there = wanted.key, await self._list_versions(wanted.key)
         if await self._shows_no_history(wanted, there):
             return await self._match_current(wanted, tries)  # Or each try would add all again.
         copies = [await self._describe(each) for each in there]
-        states = await self.originals.read(wanted)
+        states = await self.source.read(wanted)
         live = [state for state in states if not state.version.deleted]
         here = [state for state in live if key_kind(state.version) != "customer"]
         by_label = {_label(state): state for state in here}
         labels, left = self._sort_out(key, copies, states)
-        is_unknown = left is not None and not states and not self.caution.is_repair
+        is_unknown = left is not None and not states and not self.guard.is_repair
         if left is not None and (left.is_held or (is_unknown and FOREIGN in labels)):
             return left, True
         flaw: Mismatch | None = None
@@ -241,7 +242,7 @@ class Matching:
         plan = plan_versions(
             fit_markers([*map(_label, here)], labels, has_tried=bool(tries) or self._is_trial),
             labels,
-            copies_deletes=self.caution.deletes != "none",
+            copies_deletes=self.guard.deletes != "none",
             fills_past=self._fills_past(here),
         )
         if plan.added or plan.removed:
@@ -262,7 +263,7 @@ class Matching:
         """Return True if versions that are older than all copies are to be sent too."""
         oldest_ms = wall_ms_of(here[0].version.stamp) if here else 0
         may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
-        is_asked = self.task in ("compare", "repair") or self.caution.released_ms > 0
+        is_asked = self.task in ("compare", "repair") or self.guard.released_ms > 0
         return is_asked or not may_have_expired
 
     def _sort_out(
@@ -276,14 +277,14 @@ class Matching:
         alive = {_label(state) for state in states if not state.version.deleted}
         places = (at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive)
         last_alive = max(places, default=-1)
-        caution, labels, left = self.caution, list[str](), None
+        guard, labels, left = self.guard, list[str](), None
         for at, (label, copy) in enumerate(copies):
             if label == MARKER or label in alive:
                 labels.append(label)
                 continue
             here = known.get(copy.id, NO_RECORD) if label else NO_RECORD
             # Even if the version `null` was replaced, this one is only deleted.
-            ruling, risk = caution.rule(key, copy, here._replace(etag=None))
+            ruling, risk = guard.rule(key, copy, here._replace(etag=None))
             if ruling == "go" and label:
                 labels.append(label)
                 continue
@@ -311,7 +312,7 @@ class Matching:
         for at in plan.removed:
             await self._target.ask("DELETE", key, {"versionId": there[at].id}, accept=(404,))
 
-    async def _shows_no_history(self, wanted: Wanted, there: Sequence[Listed]) -> bool:
+    async def _shows_no_history(self, wanted: WantedFile, there: Sequence[Listed]) -> bool:
         """Return True if the store will not list the versions of a file. It has listed `there`.
 
         Some stores keep no versions of folders. MinIO does not list `a/b` if it has a file `a`.
@@ -330,7 +331,7 @@ class Matching:
 
     async def _add_version(self, original: Original) -> bool:
         """Put a version on top of those there. Return False if it is gone here."""
-        loaded = await self.originals.load(original)
+        loaded = await self.source.load(original)
         if loaded.version.deleted or _label(loaded) != _label(original):
             return False
         answer = await self._put(loaded, {})
@@ -365,7 +366,7 @@ class Matching:
             head = await self._target.ask("HEAD", listed.key, {"versionId": listed.id})
             label = (FOREIGN, "") if label_in(head) == MARKER else (label_in(head), sender_in(head))
             self._remember(listed.key, listed.id, label)
-        return label[0], describe_listed(listed, label, self.originals.sender)
+        return label[0], describe_listed(listed, label, self.source.sender)
 
     def _remember(self, key: str, version_id: str, label: tuple[str, str]) -> None:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
@@ -397,7 +398,7 @@ def _current_of(states: Sequence[Original]) -> Original | None:
     return live[-1] if live and not is_delete_marker(live[-1].version) else None
 
 
-def _known_of(states: Sequence[Original], current: Original | None) -> Known:
+def _known_of(states: Sequence[Original], current: Original | None) -> KnownState:
     """Return what all records of a file prove about the copy of its current version."""
     known = max((s.known for s in states), key=lambda each: each.stamp or 0, default=NO_RECORD)
     return known._replace(etag=None if current is None else current.version.etag)

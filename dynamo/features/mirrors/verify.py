@@ -6,10 +6,11 @@ from typing import Literal, NamedTuple
 
 import attrs
 
+from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import read_page
 from dynamo.features.mirrors.read_copies import ContentCheck
-from dynamo.features.mirrors.replicator import Copier
-from dynamo.features.mirrors.source_bucket import Mismatch, Originals, Task
+from dynamo.features.mirrors.replicator import Replicator
+from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask
 
 Depth = Literal["listing", "headers", "content"]
 """The things that are compared. Each includes those before it."""
@@ -30,19 +31,23 @@ class Verified(NamedTuple):
     """The name behind which the next page begins, None if this is the last."""
 
 
-async def verify_page(copier: Copier, after: str, depth: Depth, *, repairs: bool) -> Verified:
+async def verify_page(
+    replicator: Replicator, after: str, depth: Depth, *, repairs: bool
+) -> Verified:
     """Compare the next files behind the name `after` that either side has."""
-    page = await read_page(copier, after)
-    caution = await copier.make_caution(await copier.memory.load_findings())
-    caution = attrs.evolve(caution, is_repair=repairs)
+    page = await read_page(replicator, after)
+    guard = await replicator.make_guard(await replicator.stored.load_findings())
+    guard = attrs.evolve(guard, is_repair=repairs)
     is_quick = depth == "listing" and not repairs
     files = [
-        sides.wanted(key, is_missed=True)
-        for key, sides in page.files.items()
-        if depth != "listing" or sides.is_doubtful(caution, copier.target.wall_ms())
+        pair.wanted(key, is_missed=True)
+        for key, pair in page.files.items()
+        if depth != "listing" or pair.is_doubtful(guard, replicator.target.wall_ms())
     ]
-    contents = ContentCheck(Originals(copier.coordinator, copier.bucket), copier.target)
-    task: Task = "repair" if repairs else "audit" if is_quick else "compare"
-    found = await copier.copy(files, task, caution, contents if depth == "content" else None)
+    contents = ContentCheck(
+        SourceBucket(replicator.coordinator, replicator.bucket), replicator.target
+    )
+    task: SyncTask = "repair" if repairs else "audit" if is_quick else "compare"
+    found = await replicator.copy(files, task, guard, contents if depth == "content" else None)
     found |= dict.fromkeys(page.unnamable, _UNNAMABLE)
     return Verified(len(page.files) + len(page.unnamable), found, contents.unread, page.next)

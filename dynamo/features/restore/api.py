@@ -13,10 +13,10 @@ import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile, NoSuchVersion
 from dynamo.features.access.rights import access_of
-from dynamo.features.restore.rules import Keeping
+from dynamo.features.restore.rules import VersionRetention
 from dynamo.features.restore.service import (
     RestoredFile,
-    RestoreWork,
+    Restorer,
     require_change,
     require_versioning,
 )
@@ -111,15 +111,15 @@ class RestoreApi:
         now = self.wall_clock()
         moment = None if wanted.as_of is None else _read_past(wanted.as_of, now)
         found = await self.coordinator.find_bucket(name)
-        place = wanted.key or wanted.prefix or ""
+        key = wanted.key or wanted.prefix or ""
         if wanted.version is None:
-            access_of(request).require("ListBucketVersions", name, place)
+            access_of(request).require("ListBucketVersions", name, key)
         else:
-            await require_change(access_of(request), "PutObject", name, place)
+            await require_change(access_of(request), "PutObject", name, key)
         require_versioning(found)
         request.foreground = True
-        keeping = Keeping.of(found.properties, int(now * 1000), round(self.day_s * 1000))
-        work = RestoreWork(
+        keeping = VersionRetention.of(found.properties, int(now * 1000), round(self.day_s * 1000))
+        restorer = Restorer(
             coordinator=self.coordinator,
             request=request,
             bucket=found,
@@ -130,15 +130,15 @@ class RestoreApi:
         )
         following = None
         if wanted.version is not None:
-            files = [await work.restore_version(place, wanted.version)]
+            files = [await restorer.restore_version(key, wanted.version)]
         elif wanted.key is not None:
-            files = [await work.restore_file(place)]
+            files = [await restorer.restore_file(key)]
         else:
-            files, following = await work.restore_folder(place, wanted.start_after)
-        is_folder, as_of_ms = wanted.key is None, work.as_of_ms
-        whole_ms = int(keeping.whole_since_ms(place, keeping.now_ms, is_folder=is_folder))
+            files, following = await restorer.restore_folder(key, wanted.start_after)
+        is_folder, as_of_ms = wanted.key is None, restorer.as_of_ms
+        whole_ms = int(keeping.whole_since_ms(key, keeping.now_ms, is_folder=is_folder))
         may_lack = is_folder and as_of_ms is not None and as_of_ms < whole_ms
-        days = keeping.days(place, is_folder=is_folder)
+        days = keeping.days(key, is_folder=is_folder)
         content = _Restored(
             files=files,
             next=following,

@@ -1,4 +1,4 @@
-"""Restoring files: an old version is written again, as the newest one. No version is destroyed."""
+"""Reads old versions, and makes the upload that writes one again as the newest one."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import aclosing
 from msgspec.structs import replace
 
 from dynamo.features.encryption.service import default_key
-from dynamo.features.restore.rules import FilePast
+from dynamo.features.restore.rules import FileHistory
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.history import RESTORED, origin_of
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
@@ -25,11 +25,11 @@ CHECK_S = 5.0
 """Seconds for which the content of a version is read before it is restored."""
 
 
-async def pasts_of_files(
+async def read_histories(
     coordinator: Coordinator, bucket: str, prefix: str, start_after: str, as_of_ms: int | None
-) -> AsyncGenerator[FilePast, None]:
+) -> AsyncGenerator[FileHistory, None]:
     """Yield the past of each file after `start_after` whose name begins with `prefix`."""
-    past: FilePast | None = None
+    past: FileHistory | None = None
     after: tuple[str, str] | None = (start_after, "")
     while after is not None:
         page = await list_file_versions(
@@ -45,7 +45,7 @@ async def pasts_of_files(
             if past is not None and past.newest.key != found.key:
                 yield past
                 past = None
-            past = past or FilePast(found, as_of_ms)
+            past = past or FileHistory(found, as_of_ms)
             past.consider(found)
         after = page.next
         if after is not None and past is not None and past.wanted is not None:

@@ -59,9 +59,9 @@ class RestoredNotes:
     def _keep_tags(self) -> None:
         """A policy may protect a file by its tags, so it does not come back without them."""
         if tags := text_of(self.old.notes, TAGS):
-            place = self.bucket.name, self.key
-            self.access.require("GetObjectTagging", *place, stored_rights(self.old))
-            self.access.require("PutObjectTagging", *place, self._new_rights())
+            file = self.bucket.name, self.key
+            self.access.require("GetObjectTagging", *file, stored_rights(self.old))
+            self.access.require("PutObjectTagging", *file, self._new_rights())
             self.notes[TAGS] = tags
 
     def _keep_locks(self, now_ms: int) -> None:
@@ -104,9 +104,9 @@ class RestoredNotes:
         self.remarks.append(Remark("no_acl", f"The file is private now, because {why}."))
 
     def _can_copy(self, what: str) -> bool:
-        is_allowed, place = self.access.is_allowed, (self.bucket.name, self.key)
-        can_read = is_allowed(f"GetObject{what}", *place, stored_rights(self.old))
-        return can_read and is_allowed(f"PutObject{what}", *place, self._new_rights())
+        is_allowed, file = self.access.is_allowed, (self.bucket.name, self.key)
+        can_read = is_allowed(f"GetObject{what}", *file, stored_rights(self.old))
+        return can_read and is_allowed(f"PutObject{what}", *file, self._new_rights())
 
     def _new_rights(self) -> StoredRights:
         is_own = self.access.owner_of_upload(self.bucket.name, self.key) is not None

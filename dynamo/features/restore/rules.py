@@ -32,7 +32,7 @@ maybe_not_kept   it did not exist, or that version is gone
 
 
 @attrs.frozen
-class Keeping:
+class VersionRetention:
     """The time for which a bucket keeps old versions, and since when, in milliseconds."""
 
     enabled_ms: int
@@ -46,7 +46,7 @@ class Keeping:
     day_ms: int
 
     @classmethod
-    def of(cls, properties: BucketProperties, now_ms: int, day_ms: int) -> Keeping:
+    def of(cls, properties: BucketProperties, now_ms: int, day_ms: int) -> VersionRetention:
         """Return what the settings of a bucket say."""
         changed = {each.name: wall_ms_of(each.stamp) for each in properties.documents}
         rules = decode_rules(properties.document(LIFECYCLE))
@@ -69,7 +69,7 @@ class Keeping:
 
 
 @attrs.define
-class FilePast:
+class FileHistory:
     """The newest version of a file, and the one that a restore asks for."""
 
     newest: FileVersion
@@ -97,7 +97,7 @@ class FilePast:
         """The wanted version, unless it is a delete marker."""
         return None if self.wanted is None or self.wanted.is_delete_marker else self.wanted
 
-    def find(self, keeping: Keeping) -> Finding:
+    def find(self, keeping: VersionRetention) -> Finding:
         """Return what is known of the file, when all its versions have been considered."""
         has_content = self.content is not None
         sure: Finding = "kept" if has_content else "absent"

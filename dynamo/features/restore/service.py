@@ -19,11 +19,11 @@ from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.contents import (
     check_content,
     is_encrypted_anew,
-    pasts_of_files,
+    read_histories,
     upload_again,
 )
 from dynamo.features.restore.notes import Remark, RestoredNotes
-from dynamo.features.restore.rules import FilePast, Finding, Keeping
+from dynamo.features.restore.rules import FileHistory, Finding, VersionRetention
 from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, written_ms
@@ -79,13 +79,13 @@ class RestoredFile(msgspec.Struct):
 
 
 @attrs.define(eq=False, kw_only=True)
-class RestoreWork:
+class Restorer:
     """Restores a file, or the next files of a folder."""
 
     coordinator: Coordinator
     request: Request
     bucket: Bucket
-    keeping: Keeping
+    keeping: VersionRetention
     moment: tuple[int, int] | None
     """The result of `read_moment`. Without it, deleted files come back."""
 
@@ -105,7 +105,7 @@ class RestoreWork:
     async def restore_file(self, key: str) -> RestoredFile:
         """Restore one file. Raise `NoSuchVersion` if there is nothing to bring back."""
         async with aclosing(
-            pasts_of_files(self.coordinator, self.bucket.name, key, "", self.as_of_ms)
+            read_histories(self.coordinator, self.bucket.name, key, "", self.as_of_ms)
         ) as pasts:
             past = await anext(pasts, None)
         if past is None or past.newest.key != key:
@@ -145,9 +145,9 @@ class RestoreWork:
 
     async def _plan_next(
         self, prefix: str, after: str
-    ) -> tuple[list[tuple[FilePast, RestoredFile]], str | None]:
-        planned, changed, size = list[tuple[FilePast, RestoredFile]](), 0, 0
-        every = pasts_of_files(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
+    ) -> tuple[list[tuple[FileHistory, RestoredFile]], str | None]:
+        planned, changed, size = list[tuple[FileHistory, RestoredFile]](), 0, 0
+        every = read_histories(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
         async with aclosing(every):
             async for past in every:
                 if len(planned) >= LOOKED_MAX or changed >= CHANGED_MAX or size >= BYTES_MAX:
@@ -158,7 +158,7 @@ class RestoreWork:
                     size += 0 if past.content is None else past.content.version.size
         return planned, None
 
-    def _require_bucket_then(self, pasts: list[FilePast]) -> None:
+    def _require_bucket_then(self, pasts: list[FileHistory]) -> None:
         """Refuse a moment before the bucket was made, unless a mirror has brought older files."""
         made_ms = self.bucket.created_ms
         known = (each for past in pasts for each in (past.wanted, past.newest) if each is not None)
@@ -170,7 +170,7 @@ class RestoreWork:
                 f"{timestamp(self.as_of_ms or 0)}. Name a later time.",
             )
 
-    def _plan(self, past: FilePast) -> RestoredFile:
+    def _plan(self, past: FileHistory) -> RestoredFile:
         """Return what is to become of a file."""
         finding, newest, content = past.find(self.keeping), past.newest, past.content
         told = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
@@ -205,7 +205,7 @@ class RestoreWork:
                 why = f"The {what} changed since, and the earlier state is not kept."
                 yield Remark("changed_since", why)
 
-    async def _carry_out(self, past: FilePast, told: RestoredFile) -> None:
+    async def _carry_out(self, past: FileHistory, told: RestoredFile) -> None:
         if told.outcome not in ("restored", "deleted"):
             return
         access, name, key = access_of(self.request), self.bucket.name, told.key
@@ -281,7 +281,7 @@ class RestoreWork:
         return chosen.notes
 
 
-def _is_done(past: FilePast, now: ReadResult) -> bool:
+def _is_done(past: FileHistory, now: ReadResult) -> bool:
     """Return True if another request has done with a file what this one was about to do."""
     current = next((v for v in now.record.siblings() if not is_delete_marker(v)), None)
     if current is None or past.content is None:

@@ -24,7 +24,7 @@ from dynamo.features.s3 import (
     versioning,
 )
 from dynamo.features.s3.access import acls, cors, policies
-from dynamo.features.s3.access.owners import require_owner
+from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.errors import code_of
 from dynamo.features.s3.multipart import completion, listings, parts

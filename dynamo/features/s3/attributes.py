@@ -7,9 +7,8 @@ import base64
 from dynamo.features.access.rights import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
-from dynamo.features.s3.encryption import encryption_headers
+from dynamo.features.s3.encryption import check_customer_key, encryption_headers, refuse_on_reads
 from dynamo.features.s3.errors import invalid_argument
-from dynamo.features.s3.objects import open_object
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, version_headers
 from dynamo.features.s3.stored_objects import find_allowed
@@ -38,7 +37,8 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
     # Checksums can betray the content. So the client must also be allowed to read it, as on AWS.
     read = "GetObjectVersion" if call.version_id else "GetObject"
     call.access.require(read, call.bucket, call.key, stored_rights(version))
-    open_object(store, call, version)
+    refuse_on_reads(call)
+    check_customer_key(store, call, version)
     elements = []
     if "ETag" in asked:
         elements.append(element("ETag", etag_of(version.etag)))
@@ -72,7 +72,7 @@ def _checksum(checksums: dict[str, str]) -> str:
 
 def _object_parts(call: S3Call, version: Version, parts: list[Part]) -> str:
     """Return the element with a page of the parts of an object."""
-    after, limit = _number(call, "x-amz-part-number-marker", 0), _PARTS_MAX
+    after = _number(call, "x-amz-part-number-marker", 0)
     limit = min(_number(call, "x-amz-max-parts", _PARTS_MAX), _PARTS_MAX)
     left = [part for part in parts if part.number > after]
     algorithm = next(iter(checksums_of(version)), "")

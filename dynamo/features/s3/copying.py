@@ -8,28 +8,17 @@ from urllib.parse import unquote_to_bytes
 
 from dynamo.errors import AccessDenied, NoSuchFile
 from dynamo.features.access.rights import stored_rights
-from dynamo.features.encryption.service import (
-    default_key,
-    key_kind,
-    kind_of,
-    require_allowed,
-    require_no_customer_key,
-)
-from dynamo.features.s3.access.owners import require_owner
-from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
+from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_allowed
+from dynamo.features.s3.access.users import require_owner
+from dynamo.features.s3.bodies import ObjectBody, SentDigests
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
 from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
-from dynamo.features.s3.encryption import SOURCE, encryption_headers, read_customer_key, read_key
-from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, not_implemented
+from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption_headers, read_key
+from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.notes import read_notes
-from dynamo.features.s3.store import (
-    S3Store,
-    checksums_of,
-    new_version_headers,
-    stored_meta,
-    unsupported,
-)
-from dynamo.features.s3.stored_objects import Place, find_allowed
+from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers, stored_meta
+from dynamo.features.s3.stored_objects import ObjectName, find_allowed
+from dynamo.features.s3.unsupported_headers import refuse_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_answer
 from dynamo.features.tags.rules import tags_of
@@ -57,7 +46,7 @@ _CONDITIONS = {
 async def copy(store: S3Store, call: S3Call) -> Answer:
     """Copy an object. Nodes that have its chunks already get no bytes."""
     found, version = await read_source(store, call)
-    _refuse_unsupported(call)
+    refuse_headers(call, makes_object=True, heeded=OF_WRITES)
     replaces, key = _is_replaced(call, "x-amz-metadata-directive"), read_key(call)
     changes = (
         replaces
@@ -124,13 +113,13 @@ async def read_source(store: S3Store, call: S3Call) -> tuple[ReadResult, Version
     raw, mark, version_text = call.fields[_SOURCE].partition(b"?versionId=")
     version_id = check_version_id(version_text.decode("latin-1")) if mark else ""
     try:
-        found, version = await _find_source(store, call, (*_read_place(raw), version_id))
+        found, version = await _find_source(store, call, (*_read_source_name(raw), version_id))
     except (NoSuchFile, AccessDenied):
         if b"+" not in raw:
             raise
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
-        place = _read_place(raw.replace(b"+", b" "))
-        found, version = await _find_source(store, call, (*place, version_id))
+        name = _read_source_name(raw.replace(b"+", b" "))
+        found, version = await _find_source(store, call, (*name, version_id))
     require_owner(call, found.bucket, "x-amz-source-expected-bucket-owner")
     given = {name: call.header(header) for header, name in _CONDITIONS.items()}
     for name in ("if_match", "if_none_match"):
@@ -141,7 +130,7 @@ async def read_source(store: S3Store, call: S3Call) -> tuple[ReadResult, Version
     return found, version
 
 
-def _read_place(raw: bytes) -> tuple[str, str]:
+def _read_source_name(raw: bytes) -> tuple[str, str]:
     """Return the bucket and the key in the name of a source."""
     bucket, _, key = decode_text(unquote_to_bytes(raw)).removeprefix("/").partition("/")
     if not bucket or not key:
@@ -149,10 +138,12 @@ def _read_place(raw: bytes) -> tuple[str, str]:
     return check_bucket(bucket), check_key(key)
 
 
-async def _find_source(store: S3Store, call: S3Call, place: Place) -> tuple[ReadResult, Version]:
+async def _find_source(
+    store: S3Store, call: S3Call, name: ObjectName
+) -> tuple[ReadResult, Version]:
     try:
-        action = "GetObjectVersion" if place[2] else "GetObject"
-        return await find_allowed(store, call, action, place)
+        action = "GetObjectVersion" if name[2] else "GetObject"
+        return await find_allowed(store, call, action, name)
     except S3Error as error:
         if error.code != "MethodNotAllowed":
             raise
@@ -164,17 +155,6 @@ def source_headers(found: ReadResult) -> Headers:
     if not found.version_id:
         return []
     return [(b"X-Amz-Copy-Source-Version-Id", found.version_id.encode())]
-
-
-def source_key(store: S3Store, call: S3Call, version: Version) -> bytes | None:
-    """Return the customer key that the client sent for the source of a copy, if it is the right
-    one."""
-    customer_key = read_customer_key(call, SOURCE)
-    if KEY_META in version.meta:
-        store.encryption.content_key(version, customer_key)
-    else:
-        require_no_customer_key(customer_key)
-    return customer_key
 
 
 async def _copied_upload(
@@ -190,7 +170,7 @@ async def _copied_upload(
 
     `key` is the key to encrypt it with, None for no encryption.
     """
-    customer_key = source_key(store, call, version)
+    customer_key = check_customer_key(store, call, version, SOURCE)
     encryption = store.encryption
     checksums, asked = checksums_of(version), call.header("x-amz-checksum-algorithm")
     algorithm = next(iter(checksums), DEFAULT) if asked is None else read_algorithm(asked)
@@ -228,11 +208,3 @@ def _is_replaced(call: S3Call, header: str) -> bool:
     if directive not in ("COPY", "REPLACE"):
         raise invalid_argument(f"{header} must be COPY or REPLACE.")
     return directive == "REPLACE"
-
-
-def _refuse_unsupported(call: S3Call) -> None:
-    """Raise `S3Error` for an unsupported header. Those about the source are supported."""
-    fields = {n: v for n, v in call.fields.items() if not n.startswith(b"x-amz-copy-source")}
-    header = unsupported(fields, makes_object=True, heeded=OF_WRITES)
-    if header is not None:
-        raise not_implemented(f"The header {header} is not supported.")

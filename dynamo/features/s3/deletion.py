@@ -26,14 +26,15 @@ from dynamo.features.s3.delete_conditions import (
 from dynamo.features.s3.errors import S3Error, code_of, malformed_xml, not_implemented
 from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.store import READS, WRITES, S3Store, version_headers
-from dynamo.features.s3.uploads import read_document, refuse_unsupported
+from dynamo.features.s3.store import S3Store, version_headers
+from dynamo.features.s3.unsupported_headers import refuse_unsupported
+from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, require_only, xml_answer
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.client_left import require_recent_read
-from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import with_guard
 from dynamo.kernel.model.formats.versions import NULL, can_lock, is_delete_marker, is_id
@@ -90,7 +91,7 @@ async def _delete(
         written = await store.coordinator.delete(
             call.bucket,
             key,
-            options=WRITES,
+            options=STRICT,
             condition=with_guard(None if expected is None else expected.judge, guard),
             attempt=read_attempt(call.request),
             client_left=call.request.has_client_left,
@@ -101,7 +102,7 @@ async def _delete(
         if expected is None or expected.etags is not None:
             raise
         # As on AWS, a size or a time is no reason to fail if there is nothing to delete.
-        found = await store.coordinator.get(call.bucket, key, options=READS)
+        found = await store.coordinator.get(call.bucket, key, options=STRICT)
         if any(map(is_delete_marker, found.record.versions)):
             raise _not_as_expected() from None
         return Deleted()
@@ -144,7 +145,7 @@ async def _delete_version(
             await store.coordinator.delete(
                 call.bucket,
                 key,
-                options=WRITES,
+                options=STRICT,
                 version_id=version_id,
                 attempt=attempt,
                 client_left=client_left,
@@ -154,7 +155,7 @@ async def _delete_version(
                 store.coordinator,
                 found,
                 live[0],
-                options=WRITES,
+                options=STRICT,
                 attempt=attempt,
                 client_left=client_left,
             )
@@ -172,11 +173,11 @@ async def _find_version(store: S3Store, bucket: str, key: str, version_id: str) 
     has failed. If the delete missed it, the version would come back.
     """
     get = partial(store.coordinator.get, bucket, key, version_id=version_id)
-    found = await get(options=READS)
-    owners = store.coordinator.quorum_for(found.bucket, READS, "read").n
+    found = await get(options=STRICT)
+    owners = store.coordinator.quorum_for(found.bucket, STRICT, "read").n
     if found.record.has_history() or version_id == NULL or len(found.replicas) >= owners:
         return found
-    return await get(options=replace(READS, r=owners))
+    return await get(options=replace(STRICT, r=owners))
 
 
 def _is_replaceable(properties: BucketProperties, version_id: str) -> bool:
@@ -204,7 +205,7 @@ async def _delete_unread(
         await store.coordinator.delete(
             call.bucket,
             key,
-            options=WRITES,
+            options=STRICT,
             version_id=version_id,
             attempt=read_attempt(call.request),
             client_left=call.request.has_client_left,
@@ -216,7 +217,7 @@ async def _require_gone(
     store: S3Store, bucket: str, key: str, version_id: str, *, bypass: bool
 ) -> None:
     """Raise `S3Error` if a version is still there, because a client locked it during its delete."""
-    found = await store.coordinator.get(bucket, key, options=READS, version_id=version_id)
+    found = await store.coordinator.get(bucket, key, options=STRICT, version_id=version_id)
     for version in found.record.siblings():
         store.locks.require_unlocked(version, bypass=bypass)
         raise S3Error(

@@ -11,9 +11,11 @@ import binascii
 import hashlib
 
 from dynamo.features.encryption.rules import CONTENT_KEY_BYTES
-from dynamo.features.encryption.service import CLUSTER_KEY, key_kind
+from dynamo.features.encryption.service import CLUSTER_KEY, key_kind, require_no_customer_key
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, not_implemented
+from dynamo.features.s3.store import S3Store
+from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import Version
 
 HEADER = "x-amz-server-side-encryption"
@@ -77,6 +79,21 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
     if _md5(key) != digest:
         raise invalid_argument("The MD5 of the secret key is not the one that was sent.")
     return key
+
+
+def check_customer_key(
+    store: S3Store, call: S3Call, version: Version, prefix: str = CUSTOMER
+) -> bytes | None:
+    """Return the customer key that the client sent for an object, None if it needs none.
+
+    Raise an error if the object cannot be decrypted with it.
+    """
+    customer_key = read_customer_key(call, prefix)
+    if KEY_META in version.meta:
+        store.encryption.content_key(version, customer_key)
+    else:
+        require_no_customer_key(customer_key)
+    return customer_key
 
 
 def encryption_headers(call: S3Call, version: Version) -> Headers:

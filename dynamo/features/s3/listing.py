@@ -7,15 +7,15 @@ import binascii
 from collections.abc import Callable, Iterable, Mapping
 from urllib.parse import quote
 
-from dynamo.features.s3.access.owners import owners_in
+from dynamo.features.s3.access.users import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.store import READS, S3Store
+from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import Name, element, xml_answer
 from dynamo.http.errors import Answer
-from dynamo.kernel.coordinator.requests import ListEntry, Page
+from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.object_response import timestamp
@@ -44,7 +44,7 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
             delimiter=delimiter,
             start_after=start,
             limit=limit,
-            options=READS,
+            options=STRICT,
         )
     elements = [
         element("Name", call.bucket),

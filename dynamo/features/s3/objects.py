@@ -6,13 +6,12 @@ import base64
 
 from msgspec.structs import replace
 
-from dynamo.features.encryption.service import require_no_customer_key
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.copying import copy
 from dynamo.features.s3.encryption import (
+    check_customer_key,
     encryption_headers,
-    read_customer_key,
     read_key,
     refuse_on_reads,
 )
@@ -31,7 +30,6 @@ from dynamo.features.s3.tagging import tagging_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ReadResult
-from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, etag_of, parts_count
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import (
@@ -104,7 +102,8 @@ async def get(store: S3Store, call: S3Call) -> Answer | None:
 async def _serve(
     store: S3Store, call: S3Call, found: ReadResult, version: Version
 ) -> Answer | None:
-    customer_key, part = open_object(store, call, version), None
+    refuse_on_reads(call)
+    customer_key, part = check_customer_key(store, call, version), None
     wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
     stored = meta_headers(version, META)
@@ -135,20 +134,6 @@ async def _serve(
         is_sandboxed=not call.host_bucket,
     )
     return await serve_version(call.request, store.coordinator, found, version, kind, [], shown)
-
-
-def open_object(store: S3Store, call: S3Call, version: Version) -> bytes | None:
-    """Return the customer key that the client sent for an object, None if it needs none.
-
-    Raise an error if the object cannot be decrypted with it.
-    """
-    refuse_on_reads(call)
-    customer_key = read_customer_key(call)
-    if KEY_META in version.meta:
-        store.encryption.content_key(version, customer_key)
-    else:
-        require_no_customer_key(customer_key)
-    return customer_key
 
 
 async def _find_part(

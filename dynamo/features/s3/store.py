@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
-from typing import Any
+from collections.abc import Callable, Mapping
 
 import attrs
 
@@ -14,21 +13,15 @@ from dynamo.features.s3.call import Headers
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
 from dynamo.kernel.model.formats.parts import etag_of as etag_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
-from dynamo.rest.reading.conditions import OF_READS
 from dynamo.rest.reading.metadata import CONTENT_ENCODING, read_meta
 from dynamo.runtime.worker_threads import Run, run_here
-
-READS = RequestOptions(quorum="strict")
-WRITES = RequestOptions(quorum="strict")
-"""S3 clients take it for granted that they read what was written. So reads and writes share a
-node."""
 
 META = b"x-amz-meta-"
 META_BYTES_MAX = 2048
@@ -37,7 +30,10 @@ META_BYTES_MAX = 2048
 
 @attrs.frozen(kw_only=True)
 class S3Store:
-    """The coordinator of a node, with what else the S3 operations need."""
+    """The coordinator of a node, with what else the S3 operations need.
+
+    S3 clients take it for granted that they read what was written. So all operations are `STRICT`.
+    """
 
     coordinator: Coordinator
     new_id: Callable[[], str]
@@ -62,7 +58,7 @@ class S3Store:
 
         Raise `NoSuchFile` or `S3Error` if there is none, or if it is a delete marker.
         """
-        found = await self.coordinator.get(bucket, key, options=READS, version_id=version_id)
+        found = await self.coordinator.get(bucket, key, options=STRICT, version_id=version_id)
         for version in found.record.versions:
             if is_delete_marker(version):
                 raise _deleted(found, version, is_named=bool(version_id))
@@ -126,50 +122,3 @@ def _text(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         return value.decode("latin-1")
-
-
-def unsupported(
-    fields: Mapping[bytes, Any], *, makes_object: bool = False, heeded: Container[bytes] = ()
-) -> str | None:
-    """Return a header that asks for something that this store does not do, or None.
-
-    `makes_object` is True for a request that stores a new object, or that begins an upload of one.
-    `heeded` are the conditions that the operation supports.
-    """
-    for name, value in fields.items():
-        if makes_object and name.startswith(_OF_NEW_OBJECTS):
-            continue
-        is_refused = name in _REFUSED or name.startswith(_REFUSED_PREFIXES)
-        if is_refused and name not in heeded and (name, value) not in _HARMLESS:
-            return name.decode("latin-1")
-    return None
-
-
-_REFUSED = frozenset(
-    (
-        *OF_READS,
-        b"x-amz-storage-class",
-        b"x-amz-website-redirect-location",
-        b"x-amz-acl",
-        b"x-amz-mfa",
-        b"x-amz-write-offset-bytes",
-        b"x-amz-meta-snowball-auto-extract",  # Store the files in this archive, not the archive.
-        b"x-minio-force-delete",  # Delete all versions, and all files in a folder.
-    )
-)
-_OF_NEW_OBJECTS = (b"x-amz-acl", b"x-amz-grant-")
-"""Beginnings of headers that only have an effect on a new object."""
-
-_REFUSED_PREFIXES = (
-    b"x-amz-grant-",
-    b"x-amz-if-match-",
-    b"x-amz-object-lock-event-hold",
-    b"x-amz-rename-source",
-)
-_HARMLESS = frozenset(
-    (
-        (b"x-amz-storage-class", b"STANDARD"),
-        (b"x-amz-acl", b"private"),
-        (b"x-amz-object-lock-event-hold", b"OFF"),
-    )
-)

@@ -8,26 +8,26 @@ from dynamo.errors import NoSuchFile, Replaced
 from dynamo.features.access.rights import stored_rights
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import READS, WRITES, S3Store
+from dynamo.features.s3.store import S3Store
 from dynamo.features.versioning.reader import changed_by
 from dynamo.features.versioning.version_changes import change_notes
-from dynamo.kernel.coordinator.requests import ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_attempt
 
-Place = tuple[str, str, str]
+ObjectName = tuple[str, str, str]
 """A bucket, a key, and the id of a version, "" for the newest one."""
 
 
 async def find_allowed(
-    store: S3Store, call: S3Call, action: str = "", place: Place | None = None
+    store: S3Store, call: S3Call, action: str = "", name: ObjectName | None = None
 ) -> tuple[ReadResult, Version]:
     """Return an object and its version, if the client may do `action` with it.
 
-    Without arguments, the operation of the call is the action, and its object the place. Raise
-    `AccessDenied`. If there is no such object, only clients that may list the bucket learn that.
+    Without arguments, the action and the object are those of the call. Raise `AccessDenied`. If
+    there is no such object, only clients that may list the bucket learn that.
     """
-    bucket, key, version_id = place or (call.bucket, call.key, call.version_id)
+    bucket, key, version_id = name or (call.bucket, call.key, call.version_id)
     access = call.access
     try:
         found, version = await store.find(bucket, key, version_id)
@@ -55,7 +55,7 @@ async def change_stored(
     attempt, version_id = read_attempt(call.request), found.version_id
     if attempt is not None and version_id and not call.version_id:
         coordinator, bucket = store.coordinator, found.bucket
-        quorum = coordinator.quorum_for(bucket, READS, "read")
+        quorum = coordinator.quorum_for(bucket, STRICT, "read")
         version_id = (
             await changed_by(
                 coordinator.replicas, bucket.bucket_id, quorum, call.key, attempt.write
@@ -68,7 +68,7 @@ async def change_stored(
             call.bucket,
             call.key,
             edit,
-            options=WRITES,
+            options=STRICT,
             version_id=version_id,
             attempt=attempt,
             client_left=call.request.has_client_left,

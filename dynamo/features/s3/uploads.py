@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Container, Mapping
+from collections.abc import Awaitable, Mapping
 from functools import partial
 
 from msgspec.structs import replace
@@ -13,9 +13,10 @@ from dynamo.features.s3.aws_chunked import FramedBody, ObjectBody, SentDigests, 
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
 from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
-from dynamo.features.s3.store import WRITES, S3Store, stored_meta, unsupported
+from dynamo.features.s3.store import S3Store, stored_meta
+from dynamo.features.s3.unsupported_headers import refuse_unsupported
 from dynamo.http.request_body import read_all
-from dynamo.kernel.coordinator.requests import Upload, WriteResult
+from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.parameters import read_attempt
@@ -30,22 +31,6 @@ _FRAMED = re.compile(rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAY
 _SHA256 = re.compile(rb"[0-9a-f]{64}")
 _LENGTH = re.compile("[0-9]{1,18}")
 _MD5_BYTES = 16
-_STORAGE_CLASSES = frozenset(
-    (
-        "STANDARD",
-        "REDUCED_REDUNDANCY",
-        "STANDARD_IA",
-        "ONEZONE_IA",
-        "INTELLIGENT_TIERING",
-        "GLACIER",
-        "GLACIER_IR",
-        "DEEP_ARCHIVE",
-        "EXPRESS_ONEZONE",
-        "OUTPOSTS",
-        "SNOW",
-    )
-)
-"""The storage classes of AWS. This store has only the first one."""
 
 
 def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str = "") -> Upload:
@@ -77,7 +62,7 @@ def store_object(
         call.bucket,
         call.key,
         replace(upload, notes=notes) if notes else upload,
-        options=WRITES,
+        options=STRICT,
         condition=read_condition(call),
         attempt=read_attempt(call.request),
         client_left=call.request.has_client_left,
@@ -110,18 +95,6 @@ async def read_document(
     if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
         raise invalid_request("Send the Content-MD5 or an x-amz-checksum header of the body.")
     return await read_all(ObjectBody(_content(call), sent, None, store.in_thread), limit)
-
-
-def refuse_unsupported(
-    call: S3Call, *, makes_object: bool = False, heeded: Container[bytes] = ()
-) -> None:
-    """Raise `S3Error` if a header asks for something that is not supported."""
-    storage_class = call.header("x-amz-storage-class")
-    if storage_class is not None and storage_class not in _STORAGE_CLASSES:
-        raise S3Error(400, "InvalidStorageClass", "There is no such storage class.")
-    header = unsupported(call.fields, makes_object=makes_object, heeded=heeded)
-    if header is not None:
-        raise not_implemented(f"The header {header} is not supported.")
 
 
 def _sent_digests(call: S3Call) -> SentDigests:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.features.s3.access.owners import owners_in
+from dynamo.features.s3.access.users import owners_in
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
 from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
@@ -15,12 +15,13 @@ from dynamo.features.s3.listing import (
     name_encoder,
 )
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.store import READS, S3Store
+from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.http.errors import Answer
+from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
@@ -99,7 +100,7 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
             delimiter=delimiter,
             start_after=(key, version_id),
             limit=limit,
-            options=READS,
+            options=STRICT,
         )
     elements = [
         element("Name", call.bucket),

@@ -14,13 +14,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.web.http import stringToDatetime
 
 from dynamo.config.schema import Webhook
-from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.listening import NOTIFICATION
-from dynamo.features.webhooks.rules.concurrency_limit import Pace, Ticket
+from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, Ticket
 from dynamo.features.webhooks.rules.notification import EventRule, Notification
 from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
 from dynamo.kernel.model.bucket import Bucket
@@ -37,10 +37,10 @@ class Webhooks:
     kind: Kind = "webhook"
 
     def __init__(
-        self, allowed: Mapping[str, Webhook], outbound: Outbound, wall_ms: Callable[[], int]
+        self, allowed: Mapping[str, Webhook], http: HttpClients, wall_ms: Callable[[], int]
     ) -> None:
         self.at_once = {name: each.requests_at_once for name, each in allowed.items()}
-        self._receivers = {name: WebhookClient(w, outbound, wall_ms) for name, w in allowed.items()}
+        self._receivers = {name: WebhookClient(w, http, wall_ms) for name, w in allowed.items()}
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
         text = bucket.properties.document(NOTIFICATION)
@@ -53,13 +53,13 @@ class Webhooks:
 
 
 class WebhookClient:
-    """Posts to one webhook for all buckets, as fast as its `Pace` allows."""
+    """Posts to one webhook for all buckets, as fast as its `ConcurrencyLimit` allows."""
 
-    def __init__(self, webhook: Webhook, outbound: Outbound, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, webhook: Webhook, http: HttpClients, wall_ms: Callable[[], int]) -> None:
         self.webhook, self.uploads = webhook, SentUploads()
-        self.client = outbound.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
-        self._clock, self._wall_ms = outbound.reactor, wall_ms
-        self._pace = Pace(webhook.requests_at_once, webhook.timeout)
+        self.client = http.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
+        self._clock, self._wall_ms = http.reactor, wall_ms
+        self._limit = ConcurrencyLimit(webhook.requests_at_once, webhook.timeout)
         self._waiting: deque[Deferred[Ticket]] = deque()
         self._pause: IDelayedCall | None = None
         self._watch: IDelayedCall | None = None
@@ -74,36 +74,36 @@ class WebhookClient:
         if secret := self.webhook.secret.encode():
             signature = hmac.digest(secret, body, "sha256").hex().encode()
             headers = {**headers, b"X-Dynamo-Signature": b"sha256=" + signature}
-        ticket, pace = await self._wait_for_turn(), self._pace
+        ticket, limit = await self._wait_for_ticket(), self._limit
         if self._watch is None:
-            self._watch = self._clock.callLater(pace.stuck_s, self._make_way)
+            self._watch = self._clock.callLater(limit.stuck_s, self._make_way)
         try:
-            answer = await self.client.request(b"POST", path, headers, body, ahead=pace.most - 1)
+            answer = await self.client.request(b"POST", path, headers, body, ahead=limit.most - 1)
             if answer.status in _OVERLOADED:
-                pace.note_overload(self._clock.seconds(), self._read_pause(answer))
+                limit.note_overload(self._clock.seconds(), self._read_pause(answer))
             else:
-                pace.note_answer(ticket, self._clock.seconds())
+                limit.note_answer(ticket, self._clock.seconds())
             return answer.status
         except NoAnswer as error:
-            pace.note_silence(ticket)
+            limit.note_silence(ticket)
             advice = "If the receiver needs longer, raise the webhook's `timeout`."
             raise DeliveryFailed(f"{error} {advice}") from None
         finally:
-            pace.end(ticket)
-            if pace.is_stuck(self._clock.seconds()):
+            limit.end(ticket)
+            if limit.is_stuck(self._clock.seconds()):
                 self.client.close_idle()
-            if pace.is_idle and self._watch is not None and self._watch.active():
+            if limit.is_idle and self._watch is not None and self._watch.active():
                 self._watch.cancel()
                 self._watch = None
-            self._give_turns_later()
+            self._give_tickets_later()
 
     def _make_way(self) -> None:
         """Close idle connections while a request is stuck.
 
         A receiver with one thread may serve one connection until it ends, and no other.
         """
-        self._watch = self._clock.callLater(self._pace.stuck_s, self._make_way)
-        if self._pace.is_stuck(self._clock.seconds()):
+        self._watch = self._clock.callLater(self._limit.stuck_s, self._make_way)
+        if self._limit.is_stuck(self._clock.seconds()):
             self.client.close_idle()
 
     def _read_pause(self, answer: TargetAnswer) -> float:
@@ -113,30 +113,30 @@ class WebhookClient:
             return float(text) if text.isdigit() else stringToDatetime(text) - self._wall_ms() / 1e3
         return 0.0
 
-    def _wait_for_turn(self) -> Deferred[Ticket]:
-        turn = Deferred[Ticket](self._stop_waiting)
-        self._waiting.append(turn)
-        self._give_turns()
-        return turn
+    def _wait_for_ticket(self) -> Deferred[Ticket]:
+        waiter = Deferred[Ticket](self._stop_waiting)
+        self._waiting.append(waiter)
+        self._give_tickets()
+        return waiter
 
-    def _stop_waiting(self, turn: Deferred[Ticket]) -> None:
-        self._waiting.remove(turn)
-        self._give_turns_later()
+    def _stop_waiting(self, waiter: Deferred[Ticket]) -> None:
+        self._waiting.remove(waiter)
+        self._give_tickets_later()
 
-    def _give_turns(self) -> None:
+    def _give_tickets(self) -> None:
         now = self._clock.seconds()
-        while self._waiting and self._pace.can_begin(now):
-            self._waiting.popleft().callback(self._pace.begin(now))
-        if now < self._pace.not_before:
-            self._give_turns_later()
+        while self._waiting and self._limit.can_begin(now):
+            self._waiting.popleft().callback(self._limit.begin(now))
+        if now < self._limit.not_before:
+            self._give_tickets_later()
 
-    def _give_turns_later(self) -> None:
-        """Go on at the end of the pause. A follower that stops can cancel all its tries before."""
+    def _give_tickets_later(self) -> None:
+        """Go on at the end of the pause. A worker that stops can cancel all its tries before."""
         if self._pause is not None and self._pause.active():
             self._pause.cancel()
         if self._waiting:
-            pause_s = max(0.0, self._pace.not_before - self._clock.seconds())
-            self._pause = self._clock.callLater(pause_s, self._give_turns)
+            pause_s = max(0.0, self._limit.not_before - self._clock.seconds())
+            self._pause = self._clock.callLater(pause_s, self._give_tickets)
 
 
 class WebhookSender:

@@ -1,4 +1,4 @@
-"""Tests of the rules by which a follower tries changes again."""
+"""Tests of the rules by which a worker tries changes again."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from treq.client import HTTPClient
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred
 
-from dynamo.features.deliveries.http_client.client import ANSWER_BYTES_MAX, TIMEOUT_S, Outbound
+from dynamo.features.deliveries.http_client.client import ANSWER_BYTES_MAX, TIMEOUT_S, HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.addresses import can_reach, read_ip
 from dynamo.sim.world.reactor import MachineNames
@@ -26,8 +26,8 @@ class Scene:
     def __init__(self) -> None:
         self.time = GossipCluster()
         self.receiver, self.own = Receiver(self.time.network), []
-        self.outbound = Outbound(self.time.clock, lambda: self.own)
-        self.client = self.outbound.make_client(URL)
+        self.http = HttpClients(self.time.clock, lambda: self.own)
+        self.client = self.http.make_client(URL)
 
     def ask(self, method=b"POST", body=b"{}", **more):
         return self.time.run(self.client.request(method, b"/", {}, body, **more), 600)
@@ -130,7 +130,7 @@ def test_treq_sends_a_path_byte_for_byte(scene: Scene, monkeypatch) -> None:
 @pytest.mark.parametrize("host", ["my_receiver", "ab--c", f"[::ffff:{IP}]"])
 def test_a_host_that_treq_would_refuse_is_called(scene: Scene, host: str) -> None:
     scene.time.network.names[host] = IP
-    scene.client = scene.outbound.make_client(f"http://{host}:{PORT}/")
+    scene.client = scene.http.make_client(f"http://{host}:{PORT}/")
     assert scene.ask().status == 200
     assert scene.receiver.posted[0].headers[b"host"] == f"{host}:{PORT}".encode()
 
@@ -178,7 +178,7 @@ def test_a_request_ends_with_its_caller_or_its_node(scene: Scene, after_s, error
     asking.addErrback(failures.append)
     if after_s:
         scene.time.pass_time(after_s)
-    asking.cancel() if error is CancelledError else scene.outbound.close()
+    asking.cancel() if error is CancelledError else scene.http.close()
     scene.time.pass_time(1)
     assert ([each.type for each in failures], scene.receiver.open) == ([error], 0)
 
@@ -199,7 +199,7 @@ def test_a_header_cannot_add_another(scene: Scene) -> None:
 @pytest.mark.parametrize("host", [IP, "receiver", f"[::ffff:{IP}]"])
 def test_a_port_of_the_cluster_is_not_called_by_any_name(scene: Scene, own, host) -> None:
     scene.own = [(own, PORT)]
-    scene.client = scene.outbound.make_client(f"http://{host}:{PORT}/")
+    scene.client = scene.http.make_client(f"http://{host}:{PORT}/")
     with pytest.raises(DeliveryFailed, match="is a port of this cluster"):
         scene.ask()
     assert scene.receiver.connections == 0
@@ -210,7 +210,7 @@ def test_a_port_of_the_cluster_is_not_called_by_any_name(scene: Scene, own, host
 def test_a_name_server_that_hangs_is_asked_once(scene: Scene, monkeypatch) -> None:
     asked = []
     monkeypatch.setattr(MachineNames, "resolveHostName", lambda *a: asked.append(a))
-    scene.client = scene.outbound.make_client(f"http://receiver:{PORT}/")
+    scene.client = scene.http.make_client(f"http://receiver:{PORT}/")
     for _ in range(3):
         with pytest.raises(DeliveryFailed, match="cannot be found"):
             scene.ask()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.sim.world.reactor import Reactor
@@ -30,11 +30,11 @@ class Scene:
         self.proxy = ProxyServer(reactor, (IP, 443 if scheme == "https" else PORT))
         reactor.listenTCP(3128, self.proxy)
         proxies = Proxies.read({f"{scheme}_proxy": proxy})
-        self.outbound = Outbound(self.time.clock, lambda: self.own, proxies)
+        self.http = HttpClients(self.time.clock, lambda: self.own, proxies)
         self.scheme = scheme
 
     def ask(self, host="far.example", body=b"{}", times=1):
-        client = self.outbound.make_client(f"{self.scheme}://{host}", ca=self.ca)
+        client = self.http.make_client(f"{self.scheme}://{host}", ca=self.ca)
         for _ in range(times):
             answer = self.time.run(client.request(b"PUT", b"/a//b?c=%20", {}, body), 600)
         return answer

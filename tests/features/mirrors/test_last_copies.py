@@ -7,13 +7,13 @@ from random import Random
 import attrs
 import pytest
 
-from dynamo.features.mirrors.rules.audit_findings import HELD_MAX, Findings
+from dynamo.features.mirrors.rules.audit_findings import HELD_MAX, AuditFindings
 from dynamo.features.mirrors.rules.last_copies import (
     SPOTS_MAX,
     BlindSpot,
-    Caution,
     Copy,
-    Known,
+    KnownState,
+    OverwriteGuard,
     add_spot,
 )
 from dynamo.features.mirrors.rules.version_plan import MARKER, fit_markers
@@ -24,16 +24,16 @@ def ours(ms: int) -> Copy:
     return Copy(f"etag {ms}", ms << LOGICAL_BITS, ms + 1, is_ours=True)
 
 
-def written(ms: int) -> Known:
-    return Known(ms << LOGICAL_BITS, f"etag {ms}")
+def written(ms: int) -> KnownState:
+    return KnownState(ms << LOGICAL_BITS, f"etag {ms}")
 
 
-def deleted(ms: int) -> Known:
-    return Known(ms << LOGICAL_BITS)
+def deleted(ms: int) -> KnownState:
+    return KnownState(ms << LOGICAL_BITS)
 
 
 THEIRS = Copy("theirs", 0, 70, is_ours=False)
-PUT_BACK = Caution(spots=(BlindSpot(20, 40),), foreign_after_ms=50, deletes_since_ms=5)
+PUT_BACK = OverwriteGuard(spots=(BlindSpot(20, 40),), foreign_after_ms=50, deletes_since_ms=5)
 
 
 @pytest.mark.parametrize(
@@ -45,18 +45,18 @@ PUT_BACK = Caution(spots=(BlindSpot(20, 40),), foreign_after_ms=50, deletes_sinc
         ({}, ours(30), deleted(60), ("hold", "lost")),
         ({}, ours(15), written(10), ("hold", "lost")),
         ({}, ours(15), written(10)._replace(may_step_back=True), ("go", "")),
-        ({}, ours(10), Known(None), ("extra", "")),
-        ({"remembered_after_ms": 9}, ours(10), Known(None), ("hold", "lost")),
+        ({}, ours(10), KnownState(None), ("extra", "")),
+        ({"remembered_after_ms": 9}, ours(10), KnownState(None), ("hold", "lost")),
         ({"spots": (BlindSpot(20, 40, "key"),)}, ours(30), written(60), ("go", "")),
         ({"is_stopped": True}, ours(10), written(60), ("wait", "")),
-        ({"released_ms": 30}, ours(30), Known(None), ("go", "")),
-        ({"released_ms": 29}, ours(30), Known(None), ("hold", "lost")),
+        ({"released_ms": 30}, ours(30), KnownState(None), ("go", "")),
+        ({"released_ms": 29}, ours(30), KnownState(None), ("hold", "lost")),
         ({"is_repair": True}, ours(30), written(60), ("hold", "lost")),
         ({"deletes": "markers"}, ours(10), deleted(60), ("kept", "")),
         ({"deletes_since_ms": 61}, ours(10), deleted(60), ("extra", "")),
         ({}, THEIRS, written(80), ("hold", "foreign")),
-        ({}, THEIRS, Known(None), ("extra", "foreign")),
-        ({"is_repair": True}, THEIRS, Known(None), ("go", "")),
+        ({}, THEIRS, KnownState(None), ("extra", "foreign")),
+        ({"is_repair": True}, THEIRS, KnownState(None), ("go", "")),
         ({"is_two_way": True}, THEIRS, written(80), ("go", "")),
         ({"drops_labels": True}, THEIRS, written(80), ("go", "")),
     ],
@@ -70,7 +70,7 @@ def test_a_receiver_replaces_nothing_unasked_that_the_sender_would_have_spared()
     for seed in range(3000):
         rng = Random(seed)
         spots = [BlindSpot(*sorted(rng.sample(range(50), 2))) for _ in range(rng.randrange(3))]
-        caution = Caution(
+        guard = OverwriteGuard(
             spots=tuple(spots),
             deletes=rng.choice(["all", "markers", "none"]),
             deletes_since_ms=rng.randrange(60),
@@ -78,10 +78,10 @@ def test_a_receiver_replaces_nothing_unasked_that_the_sender_would_have_spared()
         )
         older, newer = sorted(rng.sample(range(1, 60), 2))
         copy, here = ours(older), rng.choice([written, deleted])(newer)
-        after_ms = caution.unasked_after_ms("key", here)
+        after_ms = guard.unasked_after_ms("key", here)
         if after_ms is not None and copy.arrived_ms >= after_ms:
             unasked += 1
-            assert caution.rule("key", copy, here) == ("go", ""), seed
+            assert guard.rule("key", copy, here) == ("go", ""), seed
     assert unasked > 300
 
 
@@ -93,7 +93,7 @@ def test_many_restarts_do_not_push_out_a_long_blind_spot():
 
 
 def test_a_spot_ends_only_as_far_as_an_audit_has_found_nothing():
-    findings = Findings(spots=(BlindSpot(20, 40),))
+    findings = AuditFindings(spots=(BlindSpot(20, 40),))
     for last, risks in (("f", set()), ("m", {"lost"}), ("t", set()), (None, set())):
         findings.pass_page(last, risks)
     assert findings.spots == (BlindSpot(20, 40, "f"),)
@@ -102,7 +102,7 @@ def test_a_spot_ends_only_as_far_as_an_audit_has_found_nothing():
 
 
 def test_a_lost_file_stops_a_mirror_however_many_others_are_held():
-    findings = Findings()
+    findings = AuditFindings()
     for number in range(HELD_MAX + 1):
         findings.hold(str(number), "foreign")
     findings.hold("last", "lost")

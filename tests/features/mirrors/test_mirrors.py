@@ -265,8 +265,8 @@ def test_a_write_does_not_come_back(monkeypatch):
     here.mirror_to(there)
     there.mirror_to(here)
     settle(*sites)
-    sent, send = [], replicator.Offering._offer
-    monkeypatch.setattr(replicator.Offering, "_offer", lambda s, o: sent.extend(o) or send(s, o))
+    sent, send = [], replicator.ClusterSync._offer
+    monkeypatch.setattr(replicator.ClusterSync, "_offer", lambda s, o: sent.extend(o) or send(s, o))
     here.put("file")
     settle(*sites)
     there.ask("DELETE", "/box/file")

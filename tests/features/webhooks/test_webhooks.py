@@ -152,12 +152,10 @@ def test_the_progress_is_no_file_and_costs_nothing_at_rest() -> None:
     store.ask("DELETE", f"/{BUCKET}/a")
     store.settle(3)
     coordinator = store.cluster.nodes["n1"].coordinator
-    (follower,) = store.cluster.nodes["n1"].deliveries._followers.values()
+    (worker,) = store.cluster.nodes["n1"].deliveries._workers.values()
 
     def read_progress():
-        return store.cluster.run(
-            coordinator.get(BUCKET, follower.record._key, options=STRICT)
-        ).record
+        return store.cluster.run(coordinator.get(BUCKET, worker.record._key, options=STRICT)).record
 
     saved = read_progress()
     store.cluster.pass_time(100)

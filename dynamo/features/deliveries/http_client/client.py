@@ -1,8 +1,8 @@
 """The only HTTP client with which a node calls anything but a member.
 
 It is treq, on Twisted's agent and pool. It calls only URLs that an operator has allowed, and never
-a port of this cluster (`dialing`). It follows no redirect, keeps no cookie, unpacks no body, and
-gives up on a target that is slow (`exchange`).
+a port of this cluster (`tcp`). It follows no redirect, keeps no cookie, unpacks no body, and
+gives up on a target that is slow (`limits`).
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResp
 from zope.interface import implementer
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.http_client.connector import Route, explain_refusal
+from dynamo.features.deliveries.http_client.connector import Connector, explain_refusal
 from dynamo.features.deliveries.http_client.limits import (
     ClosedEarly,
-    Patience,
+    LimitedRequest,
+    RequestLimits,
     TargetAnswer,
-    TargetExchange,
 )
-from dynamo.features.deliveries.http_client.tcp import Dialer
-from dynamo.features.deliveries.http_client.tls import TargetTrust
+from dynamo.features.deliveries.http_client.tcp import TcpConnector
+from dynamo.features.deliveries.http_client.tls import TlsCreator
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.http.browser_guard import DELIVERY_HEADER
@@ -50,7 +50,7 @@ _ANY_ORIGIN = b"http://target"
 _NO_PROXIES = Proxies()
 
 
-class Outbound:
+class HttpClients:
     """Makes the clients of all targets of a node.
 
     `own_ports()` returns the host and the port of everything on which a member listens.
@@ -63,7 +63,7 @@ class Outbound:
         proxies: Proxies = _NO_PROXIES,
     ) -> None:
         self.reactor, self.proxies = reactor, proxies
-        self.dialer = Dialer(reactor, own_ports)
+        self.tcp = TcpConnector(reactor, own_ports)
         self._pools: WeakKeyDictionary[_Pool, None] = WeakKeyDictionary()
 
     def make_client(self, url: str, *, ca: str = "", timeout_s: float = TIMEOUT_S) -> TargetClient:
@@ -89,12 +89,12 @@ class TargetClient:
     """Sends requests to one target. The caller limits how many run at once."""
 
     def __init__(
-        self, outbound: Outbound, pool: _Pool, url: TargetUrl, ca: str, timeout_s: float
+        self, http: HttpClients, pool: _Pool, url: TargetUrl, ca: str, timeout_s: float
     ) -> None:
         self.url = url
-        self._outbound, self._pool, self._timeout_s = outbound, pool, timeout_s
-        self._trust = TargetTrust(url.host, ca) if url.scheme == "https" else None
-        self._route: Route | None = None
+        self._http, self._pool, self._timeout_s = http, pool, timeout_s
+        self._tls_creator = TlsCreator(url.host, ca) if url.scheme == "https" else None
+        self._connector: Connector | None = None
 
     async def request(
         self,
@@ -113,18 +113,20 @@ class TargetClient:
         `path` is encoded, and includes the query. The client adds `Host` and `Content-Length`.
         `length` is that of a body that comes in pieces. These are taken as fast as the target reads
         them, and their errors are passed on. `answer_s` replaces the time for the whole answer.
-        `ahead` is described at `Patience`.
+        `ahead` is described at `RequestLimits`.
         """
-        route = self._find_route()
-        fields = _make_headers(route, headers)
-        patience = Patience(self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead)
+        connector = self._find_connector()
+        fields = _make_headers(connector, headers)
+        limits = RequestLimits(
+            self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead
+        )
         size = len(body) if isinstance(body, bytes) else length
-        began = route.clock.seconds()
+        began = connector.clock.seconds()
         while True:
-            exchange = TargetExchange(route.clock, patience)
+            exchange = LimitedRequest(connector.clock, limits)
             producer = exchange.make_producer(body, size) if size else None
             try:
-                answer = await self._send(route, exchange, method, path, fields, producer)
+                answer = await self._send(connector, exchange, method, path, fields, producer)
                 break
             except ClosedEarly:
                 # The target may have closed its idle connections just when the request left.
@@ -132,25 +134,25 @@ class TargetClient:
                     raise
                 self._pool.closeCachedConnections()
         for other in self._pool.running:
-            other.note_other_answer(route.clock.seconds() - began)
-        if route.forwarder is not None and answer.status == 407:
-            raise explain_refusal(route.forwarder, self.url, answer.status)
+            other.note_other_answer(connector.clock.seconds() - began)
+        if connector.forwarder is not None and answer.status == 407:
+            raise explain_refusal(connector.forwarder, self.url, answer.status)
         return answer
 
     async def _send(
         self,
-        route: Route,
-        exchange: TargetExchange,
+        connector: Connector,
+        exchange: LimitedRequest,
         method: bytes,
         path: bytes,
         headers: Headers,
         producer: IBodyProducer | None,
     ) -> TargetAnswer:
-        endpoint = _Endpoint(route, exchange)
-        if route.forwarder is None:
-            agent = Agent.usingEndpointFactory(route.clock, endpoint, self._pool)
+        endpoint = _Endpoint(connector, exchange)
+        if connector.forwarder is None:
+            agent = Agent.usingEndpointFactory(connector.clock, endpoint, self._pool)
         else:
-            agent = ProxyAgent(endpoint, route.clock, self._pool)
+            agent = ProxyAgent(endpoint, connector.clock, self._pool)
         responding = HTTPClient(_Verbatim(agent, self.url, exchange)).request(
             method.decode(),
             _ANY_ORIGIN + path,
@@ -158,7 +160,7 @@ class TargetClient:
             data=producer,
             allow_redirects=False,
             unbuffered=True,
-            reactor=self._outbound.reactor,
+            reactor=self._http.reactor,
         )
         self._pool.running[exchange] = None
         try:
@@ -170,22 +172,22 @@ class TargetClient:
         """Close the connections that no request uses."""
         self._pool.closeCachedConnections()
 
-    def _find_route(self) -> Route:
-        if self._route is None:
-            outbound = self._outbound
+    def _find_connector(self) -> Connector:
+        if self._connector is None:
+            http = self._http
             try:
-                proxy = find_proxy(outbound.proxies, self.url)
+                proxy = find_proxy(http.proxies, self.url)
             except ValueError as error:
                 raise DeliveryFailed(str(error), is_down=True) from None
-            self._route = Route(outbound.dialer, outbound.reactor, self.url, self._trust, proxy)
-        return self._route
+            self._connector = Connector(http.tcp, http.reactor, self.url, self._tls_creator, proxy)
+        return self._connector
 
 
-def _make_headers(route: Route, given: Mapping[bytes, bytes]) -> Headers:
-    fields = {b"host": route.url.authority.encode(), b"accept-encoding": b"identity", **given}
+def _make_headers(connector: Connector, given: Mapping[bytes, bytes]) -> Headers:
+    fields = {b"host": connector.url.authority.encode(), b"accept-encoding": b"identity", **given}
     fields[DELIVERY_HEADER] = b"1"
-    if route.forwarder is not None and route.forwarder.authorization:
-        fields[b"proxy-authorization"] = route.forwarder.authorization
+    if connector.forwarder is not None and connector.forwarder.authorization:
+        fields[b"proxy-authorization"] = connector.forwarder.authorization
     if any(b"\r" in value or b"\n" in value for value in fields.values()):
         raise DeliveryFailed("A header of the request has a line break.")
     try:
@@ -203,7 +205,7 @@ class _Verbatim:
 
     agent: IAgent
     url: TargetUrl
-    exchange: TargetExchange
+    exchange: LimitedRequest
 
     def request(
         self,
@@ -230,14 +232,14 @@ class _Verbatim:
 class _Endpoint:
     """The endpoint of one request, and its factory."""
 
-    route: Route
-    exchange: TargetExchange
+    connector: Connector
+    exchange: LimitedRequest
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
         return self
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
-        return Deferred.fromCoroutine(self.route.connect(protocolFactory))
+        return Deferred.fromCoroutine(self.connector.connect(protocolFactory))
 
 
 class _Pool(HTTPConnectionPool):
@@ -249,7 +251,7 @@ class _Pool(HTTPConnectionPool):
 
     def __init__(self, reactor: Any) -> None:
         super().__init__(reactor)
-        self.running: dict[TargetExchange, None] = {}
+        self.running: dict[LimitedRequest, None] = {}
 
     def getConnection(self, key: object, endpoint: Any) -> Deferred[Any]:
         def assign(protocol: Any) -> Any:

@@ -16,8 +16,8 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from dynamo.features.deliveries.http_client.limits import HEAD_BYTES_MAX, GuardedTransport
-from dynamo.features.deliveries.http_client.tcp import Dialer
-from dynamo.features.deliveries.http_client.tls import TargetTrust
+from dynamo.features.deliveries.http_client.tcp import TcpConnector
+from dynamo.features.deliveries.http_client.tls import TlsCreator
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import Proxy
 from dynamo.text.urls import TargetUrl
@@ -30,13 +30,13 @@ _Connect = Callable[[IProtocolFactory], Coroutine[Any, Any, Any]]
 
 
 @attrs.frozen
-class Route:
+class Connector:
     """Makes the connections to one target."""
 
-    dialer: Dialer
+    tcp: TcpConnector
     clock: IReactorTime
     url: TargetUrl
-    trust: TargetTrust | None
+    tls_creator: TlsCreator | None
     """None unless the URL has https."""
 
     proxy: Proxy | None
@@ -44,32 +44,32 @@ class Route:
     @property
     def forwarder(self) -> Proxy | None:
         """The proxy if it gets the requests themselves. For https it only passes bytes on."""
-        return self.proxy if self.trust is None else None
+        return self.proxy if self.tls_creator is None else None
 
     async def connect(self, factory: IProtocolFactory) -> Any:
         """Return a protocol of the factory, on a `GuardedTransport`. Raise `DeliveryFailed`."""
-        connect: _Connect = partial(self.dialer.connect, self.url)
+        connect: _Connect = partial(self.tcp.connect, self.url)
         if self.proxy is not None:
-            await self.dialer.refuse_own_port(self.url)
+            await self.tcp.refuse_own_port(self.url)
             connect = partial(self._reach if self.forwarder else self._tunnel, self.proxy)
         guards: Any = WrappingFactory(factory)
         guards.protocol = GuardedTransport
         guards.noisy = guards.wrappedFactory.noisy = False
-        return (await self._secure(connect, self.trust, guards)).wrappedProtocol
+        return (await self._secure(connect, self.tls_creator, guards)).wrappedProtocol
 
     async def _secure(
-        self, connect: _Connect, trust: TargetTrust | None, factory: IProtocolFactory
+        self, connect: _Connect, tls_creator: TlsCreator | None, factory: IProtocolFactory
     ) -> Any:
-        """Connect a protocol of the factory. With `trust`, put TLS below it."""
-        if trust is None:
+        """Connect a protocol of the factory. With `tls_creator`, put TLS below it."""
+        if tls_creator is None:
             return await connect(factory)
-        tls = await connect(TLSMemoryBIOFactory(trust, True, factory, self.clock))
+        tls = await connect(TLSMemoryBIOFactory(tls_creator, True, factory, self.clock))
         return tls.wrappedProtocol
 
     async def _reach(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
-        trust = TargetTrust(proxy.url.host, "") if proxy.url.scheme == "https" else None
+        tls_creator = TlsCreator(proxy.url.host, "") if proxy.url.scheme == "https" else None
         try:
-            return await self._secure(partial(self.dialer.connect, proxy.url), trust, factory)
+            return await self._secure(partial(self.tcp.connect, proxy.url), tls_creator, factory)
         except DeliveryFailed as error:
             why = f"The proxy in the node's variable {proxy.variable} cannot be used. {error}"
             raise DeliveryFailed(why, is_down=True) from None
@@ -115,9 +115,11 @@ class _Tunnel(Protocol):
 
     def open(self, target: TargetUrl, authorization: bytes) -> Deferred[int]:
         """Return the status of the proxy's answer, or 0 if there is none."""
-        place = target.host_and_port.encode()
+        authority = target.host_and_port.encode()
         login = b"Proxy-Authorization: %b\r\n" % authorization if authorization else b""
-        self.transport.write(b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (place, place, login))
+        self.transport.write(
+            b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (authority, authority, login)
+        )
         self._opened = Deferred(lambda _: self.transport.abortConnection())
         return self._opened
 

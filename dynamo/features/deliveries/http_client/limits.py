@@ -1,7 +1,7 @@
 """The limits on one request to a target, which nobody can trust to answer soon or briefly.
 
 Twisted's client waits for ever, reads headers without end, and closes a connection politely. So
-each connection has a `GuardedTransport` below the HTTP protocol, by which its `TargetExchange` sees
+each connection has a `GuardedTransport` below the HTTP protocol, by which its `LimitedRequest` sees
 and ends it.
 """
 
@@ -51,7 +51,7 @@ class NoAnswer(DeliveryFailed):
     """A request whose time is over. The target may still work on it."""
 
 
-class Patience(NamedTuple):
+class RequestLimits(NamedTuple):
     """The time and the bytes that a target may take."""
 
     piece_s: float
@@ -69,7 +69,7 @@ class Patience(NamedTuple):
 class GuardedTransport(ProtocolWrapper):
     """The transport of Twisted's HTTP protocol."""
 
-    exchange: TargetExchange | None = None
+    exchange: LimitedRequest | None = None
     """The request that uses the connection, None while it is idle."""
 
     uses = 0
@@ -99,11 +99,11 @@ class GuardedTransport(ProtocolWrapper):
         super().connectionLost(reason)
 
 
-class TargetExchange(Protocol):
+class LimitedRequest(Protocol):
     """One request and its answer. As a protocol, it receives the body of the answer."""
 
-    def __init__(self, clock: IReactorTime, patience: Patience) -> None:
-        self._clock, self.patience = clock, patience
+    def __init__(self, clock: IReactorTime, limits: RequestLimits) -> None:
+        self._clock, self.limits = clock, limits
         self.is_on_old_connection = False
         self._done: Deferred[TargetAnswer] = Deferred(lambda _: self._end(closes=True))
         self._is_over = False
@@ -112,7 +112,7 @@ class TargetExchange(Protocol):
         self._upload: _Upload | None = None
         self._timer: IDelayedCall | None = None
         self._status = self._head_bytes = 0
-        self._ahead = patience.ahead
+        self._ahead = limits.ahead
         self._headers: dict[bytes, bytes] = {}
         self._body = bytearray()
 
@@ -132,7 +132,7 @@ class TargetExchange(Protocol):
         self._guard, self.is_on_old_connection = guard, bool(guard.uses)
         guard.exchange = self
         guard.uses += 1
-        self.allow(self.patience.answer_s)
+        self.allow(self.limits.answer_s)
 
     def allow(self, seconds: float | None) -> None:
         """Give the target this time from now on. With None, the time does not count."""
@@ -147,7 +147,7 @@ class TargetExchange(Protocol):
         if self._ahead and not self._status and timer is not None and timer.active():
             self._ahead -= 1
             left_s = timer.getTime() - self._clock.seconds()
-            timer.reset(min(left_s + took_s, self.patience.answer_s))
+            timer.reset(min(left_s + took_s, self.limits.answer_s))
 
     def _end_late(self, seconds: float) -> None:
         self._cut(NoAnswer(f"No answer came within {seconds:g} seconds."))
@@ -170,7 +170,7 @@ class TargetExchange(Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         self._body += data
-        if len(self._body) > self.patience.answer_bytes:
+        if len(self._body) > self.limits.answer_bytes:
             self._finish(is_cut=True)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -201,7 +201,7 @@ class TargetExchange(Protocol):
     def _finish(self, *, is_cut: bool) -> None:
         if not self._is_over:
             self._end(closes=is_cut)
-            body = bytes(self._body[: self.patience.answer_bytes])
+            body = bytes(self._body[: self.limits.answer_bytes])
             self._done.callback(TargetAnswer(self._status, self._headers, body, is_cut))
 
     def _end(self, *, closes: bool) -> None:
@@ -222,7 +222,7 @@ class _Upload:
     """The body of a request. It is read as fast as the target takes it."""
 
     def __init__(
-        self, exchange: TargetExchange, body: bytes | AsyncIterable[bytes], length: int
+        self, exchange: LimitedRequest, body: bytes | AsyncIterable[bytes], length: int
     ) -> None:
         self.length = length
         self._exchange, self._body = exchange, body
@@ -238,7 +238,7 @@ class _Upload:
             if self._is_stopped:
                 return  # The interface forbids to fire `written` now.
             if failure is None:
-                self._exchange.allow(self._exchange.patience.answer_s)
+                self._exchange.allow(self._exchange.limits.answer_s)
                 written.callback(None)
             else:
                 self._exchange.fail(failure)
@@ -258,7 +258,7 @@ class _Upload:
     async def _write_pieces(self, consumer: IConsumer, data: bytes) -> None:
         for at in range(0, len(data), PIECE_BYTES):
             if self._resumed is not None:
-                self._exchange.allow(self._exchange.patience.piece_s)
+                self._exchange.allow(self._exchange.limits.piece_s)
                 await self._resumed
             consumer.write(data[at : at + PIECE_BYTES])
 

@@ -35,7 +35,7 @@ ADDRESSES_MAX = 4
 """Addresses of one name that are tried."""
 
 
-class Dialer:
+class TcpConnector:
     """Makes the TCP connections of all targets of a node.
 
     `own_ports()` returns the host and the port of everything on which a member listens.

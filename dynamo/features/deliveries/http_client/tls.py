@@ -39,7 +39,7 @@ class Untrusted(SSL.Error):
 
 
 @implementer(IOpenSSLClientConnectionCreator)
-class TargetTrust:
+class TlsCreator:
     """Makes TLS connections to one host. Without `ca`, it trusts the system's authorities."""
 
     def __init__(self, host: str, ca: str) -> None:

@@ -1,4 +1,4 @@
-"""The changes that a follower has read and its target has not accepted, and when to try which.
+"""The changes that a worker has read and its target has not accepted, and when to try which.
 
 A change waits in one of three lanes: new ones, those that have failed, and those that have failed
 again and again. Each lane makes its own pauses, so a file that the target always refuses does not
@@ -119,7 +119,7 @@ class Backlog:
     ) -> None:
         """`refused` is the number of the first changes in `set_aside` that count as refused."""
         self.position, self.since_ms = position, since_ms
-        """The position from which another follower would go on, and its `ChangePage.since_ms`."""
+        """The position from which another worker would go on, and its `ChangePage.since_ms`."""
         self._new, self._again = _Lane(PAUSE_REFUSED_S), _Lane(PAUSE_REFUSED_S)
         self._refused = _Lane(PAUSE_MAX_S)
         self._rested = _Lane(0.0)

@@ -17,8 +17,6 @@ from dynamo.text.phrases import NAMES_MAX, spoken_count, spoken_names
 
 Kind = Literal["webhook", "copy"]
 
-PROGRESS_MARK = "\0delivery/"
-"""The beginning of the keys under which a bucket has the progress of its deliveries."""
 
 BEHIND_S = 10.0
 """A delivery that is further behind is of interest to all members."""

@@ -9,6 +9,10 @@ import msgspec
 from dynamo.errors import CallersFault
 from dynamo.kernel.model.record import Version
 
+EXPIRED = "::expired"
+"""The metadata of a delete marker that a lifecycle rule has made, and the note on a version that
+one has deleted."""
+
 EVERYTHING = "0"
 """The position of a reader that begins with all files that are there."""
 

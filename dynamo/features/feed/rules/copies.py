@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.feed.rules.entries import file_of
-from dynamo.features.lifecycle.rules import EXPIRED
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.notes import REMOVED, RETENTION
 from dynamo.kernel.model.formats.versions import NULL, VERSION_MARK, is_delete_marker, stamp_of

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.features.lifecycle.rules import EXPIRED
+from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.versions import VERSION_MARK, is_delete_marker
 from dynamo.kernel.model.record import DECIDED, Record

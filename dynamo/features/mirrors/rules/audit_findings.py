@@ -15,13 +15,13 @@ HELD_MAX = 1000
 """Held files whose names a mirror remembers. It finds the others again in each round."""
 
 
-class Findings(msgspec.Struct, kw_only=True, omit_defaults=True):
+class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     """The stored state of a mirror's audit. Times are by the clock here, unless it says there."""
 
     spots: tuple[BlindSpot, ...] = ()
 
     foreign_after_ms: int | None = None
-    """That of `Caution`. It is None as long as members of release 0.3 may send for the mirror."""
+    """See `OverwriteGuard`. It is None while members of release 0.3 may send for the mirror."""
 
     makes_offers: bool = False
     """True if the copies since then were made by offers, and not with labels."""

@@ -194,19 +194,19 @@ def _rank(mirror: MirrorRule) -> tuple[int, int]:
 
 
 def note_site(
-    properties: BucketProperties, place: tuple[str, str], site: str, now_ms: int
+    properties: BucketProperties, destination: tuple[str, str], site: str, now_ms: int
 ) -> dict[str, str]:
     """Return the documents which say that the bucket `site` was found at a place, or with "" none.
 
-    `place` has the names of a remote and of its bucket. If a mirror had found another one there,
-    its copies are gone, and it begins again. The result is empty if nothing is new.
+    `destination` has the names of a remote and of its bucket. If a mirror had found another one
+    there, its copies are gone, and it begins again. The result is empty if nothing is new.
     """
     before = mirrors_of(properties)
     after = [
         replace(
             old, site=site, begun_ms=max(now_ms, old.begun_ms + 1) if old.site else old.begun_ms
         )
-        if old.route[:2] == place and old.site != site
+        if old.route[:2] == destination and old.site != site
         else old
         for old in before
     ]

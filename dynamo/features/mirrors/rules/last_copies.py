@@ -59,7 +59,7 @@ class Copy(NamedTuple):
     is_marker: bool = False
 
 
-class Known(NamedTuple):
+class KnownState(NamedTuple):
     """The state that this side has in the place of a copy."""
 
     stamp: int | None
@@ -96,7 +96,7 @@ def add_spot(spots: tuple[BlindSpot, ...], new: BlindSpot) -> tuple[BlindSpot, .
 
 
 @attrs.frozen(kw_only=True)
-class Caution:
+class OverwriteGuard:
     """All that decides whether a mirror replaces a copy. Times are by the clock here."""
 
     spots: tuple[BlindSpot, ...] = ()
@@ -119,7 +119,7 @@ class Caution:
     """Earlier deletes are not copied, because their copies may have been kept on purpose."""
 
     caught_up_ms: int = 0
-    """That of `Findings`."""
+    """That of `AuditFindings`."""
 
     is_two_way: bool = False
     """True if clients are meant to write there too. The later write then wins."""
@@ -132,7 +132,7 @@ class Caution:
     is_repair: bool = False
     """True if somebody has asked to replace and delete foreign copies."""
 
-    def weigh(self, key: str, copy: Copy, here: Known) -> Risk:
+    def weigh(self, key: str, copy: Copy, here: KnownState) -> Risk:
         """Return why a copy may be the last one of its content, or ""."""
         if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == here.etag):
             return ""
@@ -151,7 +151,7 @@ class Caution:
         since_ms = self.foreign_after_ms
         return "foreign" if since_ms is not None and since_ms <= copy.arrived_ms else ""
 
-    def _weigh_ours(self, copy: Copy, here: Known, spots: list[BlindSpot]) -> Risk:
+    def _weigh_ours(self, copy: Copy, here: KnownState, spots: list[BlindSpot]) -> Risk:
         written_ms, since_ms = wall_ms_of(copy.stamp), self.remembered_after_ms
         if here.stamp is None:
             if since_ms is not None and written_ms > since_ms:
@@ -164,7 +164,7 @@ class Caution:
             return "lost"
         return "foreign" if any(not spot.after_ms for spot in spots) else ""
 
-    def rule(self, key: str, copy: Copy, here: Known) -> tuple[Ruling, Risk]:
+    def rule(self, key: str, copy: Copy, here: KnownState) -> tuple[Ruling, Risk]:
         """Return what becomes of a copy that is not like `here`, and the risk that is left."""
         risk = self.weigh(key, copy, here)
         is_released = self.time_of(copy) <= self.released_ms
@@ -181,7 +181,7 @@ class Caution:
         is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == here.etag)
         return "wait" if self.is_stopped and not is_harmless else "go", ""
 
-    def _is_delete_due(self, copy: Copy, here: Known) -> bool:
+    def _is_delete_due(self, copy: Copy, here: KnownState) -> bool:
         if here.stamp is None:
             return False
         since_ms = self.deletes_since_ms
@@ -194,7 +194,7 @@ class Caution:
             return max(1, wall_ms_of(copy.stamp))
         return copy.arrived_ms - self.offset_ms
 
-    def unasked_after_ms(self, key: str, here: Known) -> int | None:
+    def unasked_after_ms(self, key: str, here: KnownState) -> int | None:
         """Return a time there after which all our copies of a file may go, if they are older.
 
         None means that the mirror has to see the copy first.

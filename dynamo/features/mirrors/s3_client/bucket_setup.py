@@ -8,10 +8,10 @@ from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import default_key
 from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
-from dynamo.features.mirrors.s3_client.probes import StoreProber
+from dynamo.features.mirrors.s3_client.probes import StoreProbes
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, make_payload, xml_in
 from dynamo.features.mirrors.s3_client.signing import USUAL_REGION
-from dynamo.features.mirrors.s3_client.workarounds import LOCKS, Habits
+from dynamo.features.mirrors.s3_client.workarounds import LOCKS, Workarounds
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import can_lock
@@ -52,21 +52,21 @@ async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
 
 async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
     """Return a sentence for each thing that copies in a store of another kind will lack."""
-    limits, prober, key = [], StoreProber(target), f"{target.prefix}{_PROBE_NAME}"
+    limits, probes, key = [], StoreProbes(target), f"{target.prefix}{_PROBE_NAME}"
     if versioning_of(source.properties) and not has_versions:
         limits.append(f"It gets only the current versions. {await _explain_versioning(target)}")
     if can_lock(source.properties):
         limits.append("The copies get no locks, except for a default retention of that bucket.")
     try:
-        if not await prober.can_tag(key, {"a": "b"}):
+        if not await probes.can_tag(key, {"a": "b"}):
             limits.append(
                 "The copies get no tags: the store has none, or the key may not set them."
             )
         if default_key(source) is not None:
-            await prober.find_encryption(key)
+            await probes.find_encryption(key)
     except DeliveryFailed as error:
         limits.append(f"Files may be refused. {error}")
-    if not prober.can_abort:
+    if not probes.can_abort:
         limits.append("Unfinished uploads stay there, unless the key gets s3:AbortMultipartUpload.")
     return limits
 
@@ -87,7 +87,7 @@ async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
     where = f"<LocationConstraint>{region}</LocationConstraint>"
     text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
     locks = {LOCKS: b"true"} if can_lock(source.properties) else {}
-    ask, send = partial(target.ask, "PUT", accept=(409,)), Habits(target).send
+    ask, send = partial(target.ask, "PUT", accept=(409,)), Workarounds(target).send
     try:
         body = make_payload(b"" if region == USUAL_REGION else text.encode())
         await send("make", partial(ask, body=body), locks)

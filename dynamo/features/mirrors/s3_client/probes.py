@@ -24,7 +24,7 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
     make_payload,
     xml_in,
 )
-from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, Habits, tag_header
+from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, Workarounds, tag_header
 
 _NEEDS_ENCRYPTION = "The file is encrypted, so that store has to offer SSE-S3."
 _KMS_KEY = ENCRYPTION + b"-aws-kms-key-id"
@@ -52,7 +52,7 @@ class _Probe(NamedTuple):
 
 
 @attrs.define(eq=False)
-class StoreProber:
+class StoreProbes:
     """Probes one bucket, and remembers what its store can do."""
 
     target: RemoteBucket
@@ -146,18 +146,18 @@ class StoreProber:
 
     async def can_tag(self, key: str, tags: Mapping[str, str]) -> bool:
         """Return False if the store or the access key would leave a file without these tags."""
-        habits = Habits(self.target)
-        async with self._probe(key, tag_header(tags), habits):
-            return not habits.omissions and await self.knows_tags(key)
+        workarounds = Workarounds(self.target)
+        async with self._probe(key, tag_header(tags), workarounds):
+            return not workarounds.omissions and await self.knows_tags(key)
 
     @asynccontextmanager
     async def _probe(
-        self, key: str, headers: Headers, habits: Habits | None = None
+        self, key: str, headers: Headers, workarounds: Workarounds | None = None
     ) -> AsyncIterator[_Probe]:
         """Begin an upload, and abort it at the end."""
         ask = partial(self.target.ask, "POST", key, {"uploads": ""})
         headers = {b"content-type": b"binary/octet-stream", **headers}
-        answer = await (habits or Habits(self.target)).send("begin", ask, headers)
+        answer = await (workarounds or Workarounds(self.target)).send("begin", ask, headers)
         root = xml_in(answer)
         probe = _Probe(root.findtext("UploadId", ""), root.findtext("Key", key), answer.headers)
         try:

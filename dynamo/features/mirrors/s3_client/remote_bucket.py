@@ -18,22 +18,15 @@ from dynamo.features.access.rules.signature_v4 import RequestLine
 from dynamo.features.deliveries.http_client.client import TargetClient
 from dynamo.features.deliveries.http_client.limits import TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors.remotes import Remotes
 from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest, is_error
-from dynamo.features.mirrors.s3_client.listing import (
-    PAGE,
-    Listed,
-    make_query,
-    mark_start,
-    read_page,
-)
+from dynamo.features.mirrors.s3_client.listing import Listed, make_query, mark_start, read_page
 from dynamo.features.mirrors.s3_client.signing import StoreSigner, guess_region
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.text.keys import StoreKey
 from dynamo.text.xml_tree import read_tree
-
-__all__ = ["PAGE", "Listed", "StoreRefused"]
 
 HELD_BYTES_MAX = 8 * 1024 * 1024
 """Size of the largest body that waits in memory. A larger one is read twice."""
@@ -97,7 +90,8 @@ class RemoteBucket:
 
     client: TargetClient
     remote: Remote
-    find_secret: Callable[[Remote], StoreKey]
+    remotes: Remotes
+    """Has the secret of `remote`."""
     name: str
     clock: IReactorTime
     wall_ms: Callable[[], int]
@@ -126,7 +120,7 @@ class RemoteBucket:
 
         Raise `StoreRefused` for an error whose status is not in `accept`, else `DeliveryFailed`.
         """
-        store_key = self.find_secret(self.remote)
+        store_key = self.remotes.secret_of(self.remote)
         asked = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
         # A second PUT or DELETE of a file could add a second version.
         pauses = [*PAUSES_S] if method in ("GET", "HEAD") or "uploadId" in query else []

@@ -17,7 +17,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import LABEL, headers_of, label_of, write_label
-from dynamo.features.mirrors.s3_client.probes import StoreProber
+from dynamo.features.mirrors.s3_client.probes import StoreProbes
 from dynamo.features.mirrors.s3_client.remote_bucket import (
     HELD_BYTES_MAX,
     Headers,
@@ -29,8 +29,8 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
     read_payload,
     xml_in,
 )
-from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, TAGS, Ask, Habits, tag_header
-from dynamo.features.mirrors.source_bucket import Original, Originals
+from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, TAGS, Workarounds, tag_header
+from dynamo.features.mirrors.source_bucket import Original, SourceBucket
 from dynamo.features.tags.rules import tags_of
 from dynamo.kernel.model.formats.parts import PARTS_META
 
@@ -68,8 +68,8 @@ class Uploader:
     """Sends versions to one bucket."""
 
     target: RemoteBucket
-    prober: StoreProber = attrs.Factory(lambda self: StoreProber(self.target), takes_self=True)
-    habits: Habits = attrs.Factory(lambda self: Habits(self.target), takes_self=True)
+    probes: StoreProbes = attrs.Factory(lambda self: StoreProbes(self.target), takes_self=True)
+    workarounds: Workarounds = attrs.Factory(lambda self: Workarounds(self.target), takes_self=True)
     _body_bytes_max: int = PUT_BYTES_MAX
     """A larger body has been refused, by the store or by a proxy before it."""
 
@@ -77,7 +77,7 @@ class Uploader:
     _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
 
     async def put(
-        self, originals: Originals, original: Original, condition: Headers
+        self, source: SourceBucket, original: Original, condition: Headers
     ) -> TargetAnswer:
         """Store a version that was loaded, if the condition holds or the store knows none.
 
@@ -88,12 +88,12 @@ class Uploader:
         headers = {**headers_of(version), LABEL: write_label(original)}
         headers |= tag_header(tags_of(version))
         if key_kind(version):
-            headers |= await self.prober.find_encryption(original.key)
-        if TAGS in headers and not await self.prober.knows_tags(original.key):
-            self.habits.omissions.add("tags")
-        in_parts = partial(self._put_in_parts, originals, original, headers, condition)
+            headers |= await self.probes.find_encryption(original.key)
+        if TAGS in headers and not await self.probes.knows_tags(original.key):
+            self.workarounds.omissions.add("tags")
+        in_parts = partial(self._put_in_parts, source, original, headers, condition)
         even = _cut_evenly(version.size)
-        spans = await _find_spans(originals, original)
+        spans = await _find_spans(source, original)
         largest = max((stop - start for start, stop in spans), default=version.size)
         is_uneven = _is_uneven(spans)
         if largest > self._body_bytes_max or (is_uneven and self._needs_even_parts):
@@ -101,10 +101,10 @@ class Uploader:
         try:
             if spans:
                 return await in_parts(spans)
-            body = await _read(originals, original, 0, version.size)
+            body = await _read(source, original, 0, version.size)
             ask = partial(self.target.ask, "PUT", original.key, body=body)
             return _check_arrival(
-                await self.habits.send("put", ask, {**headers, **condition}), body
+                await self.workarounds.send("put", ask, {**headers, **condition}), body
             )
         except StoreRefused as error:
             is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
@@ -119,7 +119,7 @@ class Uploader:
 
     async def _put_in_parts(
         self,
-        originals: Originals,
+        source: SourceBucket,
         original: Original,
         headers: Headers,
         condition: Headers,
@@ -129,7 +129,7 @@ class Uploader:
         upload = await self._begin(key, label_of(original), spans, headers)
         try:
             for start, stop in spans[len(upload.etags) :]:
-                number, body = len(upload.etags) + 1, await _read(originals, original, start, stop)
+                number, body = len(upload.etags) + 1, await _read(source, original, start, stop)
                 answer = await self.target.put_part(key, upload.id, number, body)
                 # Another task, such as a repair, may send the same upload.
                 upload.etags[number - 1 : number] = [etag_in(_check_arrival(answer, body))]
@@ -142,7 +142,7 @@ class Uploader:
                 f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
             )
             ask = partial(self.target.ask, "POST", key, {"uploadId": upload.id}, body=body)
-            answer = await self.habits.send("complete", ask, condition)
+            answer = await self.workarounds.send("complete", ask, condition)
         except StoreRefused as error:
             upload.failures += error.status == 500
             is_final = (
@@ -166,7 +166,9 @@ class Uploader:
         if len(self._unfinished) >= UNFINISHED_MAX:
             await self.give_up(next(iter(self._unfinished)))
         ask = partial(self.target.ask, "POST", key, {"uploads": ""})
-        upload_id = xml_in(await self.habits.send("begin", ask, headers)).findtext("UploadId", "")
+        upload_id = xml_in(await self.workarounds.send("begin", ask, headers)).findtext(
+            "UploadId", ""
+        )
         upload = self._unfinished[key] = _Unfinished(label, spans, upload_id)
         return upload
 
@@ -194,9 +196,9 @@ class Uploader:
             is_possible = await self._write_tags(key, query, tags)
         else:
             # B2 shows that a file has no tags, but takes none.
-            is_possible = bool(there) or await self.prober.can_tag(key, tags)
+            is_possible = bool(there) or await self.probes.can_tag(key, tags)
         if not is_possible:
-            self.habits.omissions.add(
+            self.workarounds.omissions.add(
                 "tags" + " (or the key may not read them)" * (answer.status == 403)
             )
         return "different" if is_possible else "lacking"
@@ -224,17 +226,17 @@ class Uploader:
         answer = await ask(body=make_payload(text.encode()), accept=_NO_TAGS)
         return answer.status not in _NO_TAGS
 
-    async def as_far_as_known(self, ask: Ask, condition: Headers) -> TargetAnswer:
-        """Send the request that deletes a copy, with its condition if the store knows that."""
-        return await self.habits.send("delete", ask, condition)
+    async def delete(self, key: str, condition: Headers) -> None:
+        """Delete a copy, with the condition if the store knows that."""
+        await self.workarounds.send("delete", partial(self.target.ask, "DELETE", key), condition)
 
 
-async def _find_spans(originals: Originals, original: Original) -> Spans:
+async def _find_spans(source: SourceBucket, original: Original) -> Spans:
     """Return the parts in which a version keeps its ETag, or none for a single request."""
     version = original.version
     if PARTS_META in version.meta:
         assert original.found is not None
-        parts = await originals.coordinator.parts(original.found, version)
+        parts = await source.coordinator.parts(original.found, version)
         ends = [*accumulate(part.size for part in parts)]
         return list(pairwise([0, *ends])) or _cut_evenly(version.size)
     is_whole = version.size <= HELD_BYTES_MAX or _MD5.fullmatch(version.etag)
@@ -273,5 +275,5 @@ def _check_arrival(answer: TargetAnswer, body: Payload) -> TargetAnswer:
     return answer
 
 
-async def _read(originals: Originals, original: Original, start: int, stop: int) -> Payload:
-    return await read_payload(partial(originals.stream, original, start, stop), stop - start)
+async def _read(source: SourceBucket, original: Original, start: int, stop: int) -> Payload:
+    return await read_payload(partial(source.stream, original, start, stop), stop - start)

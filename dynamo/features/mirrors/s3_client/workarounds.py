@@ -1,8 +1,8 @@
 """Learns what a store cannot do, and what to do instead.
 
 Stores refuse the same thing with different statuses and words, so a refusal proves little. It only
-suggests *concessions*: changes of the request. The mirror tries them, the fewest first. Those with
-which the store accepts the request were needed, and become its *habits*.
+suggests *workarounds*: changes of the request. The mirror tries them, the fewest first. Those with
+which the store accepts the request were needed, and are used from the start for a while.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ TAGS = b"x-amz-tagging"
 LOCKS = b"x-amz-bucket-object-lock-enabled"
 
 TRIES_MAX = 8
-"""Times that one request is sent with different concessions."""
+"""Times that one request is sent with different workarounds."""
 
 RETRY_S = 3600.0
 """Seconds after which a mirror tries again what it had to leave out. Stores and rights change."""
@@ -42,7 +42,7 @@ _HINTS = (b"cache-control", b"content-disposition", b"content-language", b"expir
 
 
 @attrs.frozen(eq=False)
-class Concession:
+class Workaround:
     """A change of the headers of a request."""
 
     change: Callable[[Headers], Headers]
@@ -87,73 +87,73 @@ def _is_unknown(error: StoreRefused, name: str) -> bool:
     return error.status == 501 or error.store_code in ("NotImplemented", "InvalidArgument")
 
 
-def _leave_out_hint(name: bytes) -> Concession:
+def _leave_out_hint(name: bytes) -> Workaround:
     def is_named(error: StoreRefused) -> bool:
         return error.status == 400 and name.decode() in error.said.lower()
 
-    return Concession(_without(name), is_named, omission=f"the header {name.decode().title()}")
+    return Workaround(_without(name), is_named, omission=f"the header {name.decode().title()}")
 
 
-_CONCESSIONS = (
+_WORKAROUNDS = (
     # Ceph compares the ETag with its quotes.
-    Concession(_unquote_etag, lambda error: error.status == 412, inf),
-    Concession(
+    Workaround(_unquote_etag, lambda error: error.status == 412, inf),
+    Workaround(
         _without(*_CONDITIONS),
         lambda error: error.status == 412 or _is_unknown(error, "-match"),
         RETRY_S,
     ),
-    Concession(_make_room, lambda error: error.status in (400, 431)),
+    Workaround(_make_room, lambda error: error.status in (400, 431)),
     # It is for one file, because a store that takes one odd value should keep it as it is.
-    Concession(_spell_plainly, lambda error: error.status == 400 or error.is_about_signature),
+    Workaround(_spell_plainly, lambda error: error.status == 400 or error.is_about_signature),
     # Many policies at AWS deny each upload that does not ask for encryption.
-    Concession(_ask_for_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
-    Concession(_without(TAGS), lambda error: _is_unknown(error, "tagging"), RETRY_S, "tags"),
-    Concession(
+    Workaround(_ask_for_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
+    Workaround(_without(TAGS), lambda error: _is_unknown(error, "tagging"), RETRY_S, "tags"),
+    Workaround(
         _without(TAGS),
         lambda error: error.store_code in ("AccessDenied", "InvalidTag", "BadRequest"),
         omission="tags",
     ),
     *map(_leave_out_hint, _HINTS),
-    Concession(_without(LOCKS), lambda error: error.status in (400, 403, 501)),
+    Workaround(_without(LOCKS), lambda error: error.status in (400, 403, 501)),
 )
-"""All concessions. Those that cost nothing come first."""
+"""All workarounds. Those that cost nothing come first."""
 
 
 @attrs.define(eq=False)
-class Habits:
+class Workarounds:
     """The knowledge that a mirror has gained about one bucket of another store."""
 
     target: RemoteBucket
     omissions: set[str] = attrs.field(factory=set)
     """The things that some copies have been sent without."""
 
-    _until: dict[tuple[str, Concession], float] = attrs.field(factory=dict)
-    """The time until which a concession is made, for each kind of request."""
+    _until: dict[tuple[str, Workaround], float] = attrs.field(factory=dict)
+    """The time until which a workaround is made, for each kind of request."""
 
     async def send(self, kind: str, ask: Ask, headers: Headers) -> TargetAnswer:
-        """Return the answer to a request, with as few concessions as the store needs.
+        """Return the answer to a request, with as few workarounds as the store needs.
 
         `kind` names the operation, because a store may know a header for one but not for another.
         An error with status 412 means that the copy has really changed.
         """
         now = self.target.clock.seconds()
-        usual = frozenset(each for each in _CONCESSIONS if self._until.get((kind, each), 0) > now)
-        waiting, seen = [usual], [_concede(usual, headers)]
+        usual = frozenset(each for each in _WORKAROUNDS if self._until.get((kind, each), 0) > now)
+        waiting, seen = [usual], [_apply(usual, headers)]
         errors: list[StoreRefused] = []
         while waiting and len(errors) < TRIES_MAX:
             made = waiting.pop(0)
-            sent = _concede(made, headers)
+            sent = _apply(made, headers)
             try:
                 answer = await ask(headers=sent)
             except StoreRefused as error:
                 if error.status == 412 and not await self._still_holds(error.asked.key, headers):
                     raise
                 errors.append(error)
-                helpful = [made | {each} for each in _CONCESSIONS if each.may_help(error)]
+                helpful = [made | {each} for each in _WORKAROUNDS if each.may_help(error)]
                 if not helpful and (error.is_down or error.status in (404, 409, 413, 500)):
                     raise
                 for more in helpful:
-                    if (changed := _concede(more, headers)) not in seen:
+                    if (changed := _apply(more, headers)) not in seen:
                         seen.append(changed)
                         waiting.append(more)
             else:
@@ -175,8 +175,8 @@ class Habits:
         return head.status != 404 and etag_in(head) == wanted
 
 
-def _concede(made: frozenset[Concession], headers: Headers) -> Headers:
-    for each in _CONCESSIONS:
+def _apply(made: frozenset[Workaround], headers: Headers) -> Headers:
+    for each in _WORKAROUNDS:
         headers = each.change(headers) if each in made else headers
     return headers
 

@@ -1,1 +1,1 @@
-"""The part of the S3 API that concerns who may do what: ACLs, bucket policies, CORS and forms."""
+"""The operations of S3 that say who may do what: ACLs, bucket policies and CORS."""

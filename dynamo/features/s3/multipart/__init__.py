@@ -8,5 +8,5 @@ An upload that is not complete lives in companions of its object
     \\0 upload/KEY \\0 UPLOAD       the upload itself, with the headers to store
 
 The parts lie on the nodes that will own the object. Completing the upload writes one record that
-names the chunks of all parts, so no content moves.
+names the chunks of all parts, so no content moves. The id of an upload begins with its time.
 """

@@ -42,27 +42,16 @@ from dynamo.features.s3.multipart.rights import require_beginning, require_going
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, gather, join_chunks, remove_upload
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.store import (
-    READS,
-    WRITES,
-    S3Store,
-    checksums_of,
-    new_version_headers,
-    stored_meta,
-)
-from dynamo.features.s3.uploads import (
-    DEFAULT_TYPE,
-    read_condition,
-    read_document,
-    refuse_unsupported,
-)
+from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers, stored_meta
+from dynamo.features.s3.unsupported_headers import refuse_unsupported
+from dynamo.features.s3.uploads import DEFAULT_TYPE, read_condition, read_document
 from dynamo.features.s3.xml import child_text, element, parse, xml_answer
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import Answer
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.client_left import to_the_end
-from dynamo.kernel.coordinator.requests import Attempt, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, Upload, WriteResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker, split_marker
@@ -127,7 +116,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         call.bucket,
         marker(call.key, upload_id),
         upload,
-        options=WRITES,
+        options=STRICT,
         client_left=call.request.has_client_left,
     )
     elements = (
@@ -156,7 +145,7 @@ async def _find_earlier_upload(store: S3Store, call: S3Call, unique: str) -> str
         delimiter="",
         start_after="",
         limit=_REPEATS_MAX,
-        options=READS,
+        options=STRICT,
     )
     ids = (split_marker(entry.key)[1] for entry in page.objects)
     return next((upload_id for upload_id in ids if upload_id.endswith(unique)), None)
@@ -264,7 +253,7 @@ async def _make_object(
             describe=lambda: {"etag": etag},
             is_counted=True,
         ),
-        options=WRITES,
+        options=STRICT,
         condition=condition,
         attempt=_attempt_of(upload) if condition is None else read_attempt(call.request),
         client_left=call.request.has_client_left,
@@ -400,7 +389,7 @@ async def _find_made_object(store: S3Store, call: S3Call) -> tuple[Version, str]
         delimiter="",
         start_after=("", ""),
         limit=_REPEATS_MAX,
-        options=READS,
+        options=STRICT,
     )
     bucket = await store.coordinator.find_bucket(call.bucket)
     for found in page.versions:

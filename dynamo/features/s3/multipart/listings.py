@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from dynamo.features.s3.access.owners import owners_in
+from dynamo.features.s3.access.users import owners_in
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.listing import form_elements, group_elements, name_encoder
 from dynamo.features.s3.multipart.pending import (

@@ -16,8 +16,8 @@ from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
-from dynamo.features.s3.copying import copied, read_source, source_headers, source_key
-from dynamo.features.s3.encryption import read_customer_key
+from dynamo.features.s3.copying import copied, read_source, source_headers
+from dynamo.features.s3.encryption import SOURCE, check_customer_key, read_customer_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.multipart.pending import (
     NONCE_META,
@@ -69,7 +69,7 @@ async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number
     """Store a part that is a range of another object."""
     key = _customer_key(store, call, upload)
     found, version = await read_source(store, call)
-    from_key = source_key(store, call, version)
+    from_key = check_customer_key(store, call, version, SOURCE)
     start, stop = _source_range(call, version.size)
     pieces = store.coordinator.stream(found, version, start, stop, from_key)
     source = StreamedBody(_while_client_stays(call, pieces), stop - start)

@@ -11,9 +11,9 @@ from dynamo.errors import NoSuchFile
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT, ChecksumType
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import READS, WRITES, S3Store
+from dynamo.features.s3.store import S3Store
 from dynamo.kernel.coordinator.client_left import to_the_end
-from dynamo.kernel.coordinator.requests import Attempt, ListEntry, Upload
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.kernel.model.formats.upload_names import MARKERS, marker, parts_prefix, split_marker
 from dynamo.kernel.model.record import Version
@@ -99,7 +99,7 @@ async def store_for_upload(
             call.bucket,
             key,
             body,
-            options=WRITES,
+            options=STRICT,
             attempt=attempt,
             client_left=call.request.has_client_left,
         )
@@ -107,7 +107,7 @@ async def store_for_upload(
         try:
             await find_upload(store, call)
         except S3Error:
-            await store.coordinator.delete(call.bucket, key, options=WRITES)
+            await store.coordinator.delete(call.bucket, key, options=STRICT)
             raise
         return written.version
 
@@ -131,7 +131,7 @@ async def iter_uploads(
             delimiter="",
             start_after=start,
             limit=_LIST_MAX,
-            options=READS,
+            options=STRICT,
         )
         for entry in page.objects:
             name, _ = split_marker(entry.key)

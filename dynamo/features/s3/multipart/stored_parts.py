@@ -1,13 +1,4 @@
-"""Uploads in several parts that are not complete, as S3 clients make them.
-
-They lie in companions of the object (`dynamo.kernel.ring.ring.position`), which no listing shows:
-
-    \\0 upload/KEY \\0 UPLOAD        the upload itself, with the headers of the future object
-    KEY \\0 part/UPLOAD/NUMBER      a part
-    KEY \\0 list/UPLOAD             the list of all parts, while the upload is completed
-
-The id of an upload begins with the time at which it began.
-"""
+"""Finds, joins and removes the parts of uploads. Lifecycle rules and mirrors do that too."""
 
 from __future__ import annotations
 
@@ -20,7 +11,7 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_left import to_the_end
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import ListEntry, RequestOptions
+from dynamo.kernel.coordinator.requests import STRICT, ListEntry
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
 from dynamo.kernel.model.record import Version
 
@@ -29,7 +20,6 @@ _PAGE_MAX = 1000
 _AT_ONCE = 64
 """Operations that `gather` runs at the same time."""
 
-STRICT = RequestOptions(quorum="strict")
 
 T = TypeVar("T")
 

@@ -30,12 +30,12 @@ class Ticket:
     """A request that runs."""
 
     began: float
-    place: int
+    running: int
     """The number of the requests that ran when it began, including itself."""
 
 
 @attrs.define
-class Pace:
+class ConcurrencyLimit:
     """The limit for the requests to one receiver. Times are in seconds."""
 
     most: int
@@ -84,16 +84,16 @@ class Pace:
     def note_answer(self, ticket: Ticket, now: float) -> None:
         """Learn from the time that an answer took."""
         took_s, self._answered = now - ticket.began, max(self._answered, ticket.began)
-        if ticket.place == 1:
+        if ticket.running == 1:
             self._alone_s = took_s
         if took_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * self._alone_s):
-            self._limit = max(1, min(self._limit, ticket.place - 1))
+            self._limit = max(1, min(self._limit, ticket.running - 1))
         else:
             self._limit = min(self._limit + 1, self.most)
 
     def note_silence(self, ticket: Ticket) -> None:
         """Learn from a time-out. If a later request has an answer, no queue is the reason."""
-        if ticket.place > 1 and self._answered <= ticket.began:
+        if ticket.running > 1 and self._answered <= ticket.began:
             self._limit = 1
 
     def note_overload(self, now: float, pause_s: float) -> None:

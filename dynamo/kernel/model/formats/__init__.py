@@ -10,5 +10,6 @@ are here, and the rules for their use are with the features. None of them may ch
     encryption    the document of a bucket that encrypts its files
     parts         the list of the parts in which a file was uploaded
     upload_names  keys of uploads that are not complete
+    deliveries    keys of the progress of webhooks and mirrors
     entries       names in the table of buckets that are no buckets
 """

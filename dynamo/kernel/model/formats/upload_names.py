@@ -1,6 +1,6 @@
 """Keys of the records that hold uploads which are not complete.
 
-`dynamo.features.s3.multipart.stored_parts` describes them.
+`dynamo.features.s3.multipart` describes them.
 """
 
 from __future__ import annotations

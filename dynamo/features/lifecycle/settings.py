@@ -1,0 +1,139 @@
+"""Lifecycle rules in the short form of `/v1/buckets/{bucket}/settings`.
+
+Rules that `expiry` and `old_versions` cannot express are shown as `other_rules`, and stay as they
+are.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from itertools import count
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from dynamo.errors import BadRequest
+from dynamo.features.lifecycle.rules import (
+    LIFECYCLE,
+    RULES_MAX,
+    Filter,
+    LifecycleRule,
+    decode_rules,
+    encode_rules,
+)
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.names import KEY_BYTES_MAX
+from dynamo.text.values import DAYS
+
+_XML_TEXT = re.compile(r"[^\x00-\x08\x0b\x0c\x0e-\x1f]*")
+
+_Days = Annotated[int, Meta(ge=1, le=2**31 - 1), DAYS]
+
+
+class _OldVersions(msgspec.Struct, forbid_unknown_fields=True):
+    days: _Days
+    """Days for which a version stays after it was replaced or deleted."""
+
+    kept: Annotated[int, Meta(ge=1, le=100)] | None = None
+    """Old versions of each file that stay however old they are."""
+
+
+class _Expiry(msgspec.Struct, forbid_unknown_fields=True):
+    days: _Days
+    prefix: Annotated[str, Meta(max_length=KEY_BYTES_MAX)] = ""
+
+
+class ExpiryRule(msgspec.Struct):
+    days: int
+    prefix: str
+
+
+class KeptVersions(msgspec.Struct):
+    days: int | None
+    kept: int | None
+
+
+_OLD = 'a rule like {"days": 30}, with days from 1 on and perhaps "kept" from 1 to 100'
+_EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with days from 1 on'
+
+NewOldVersions = Annotated[_OldVersions, Meta(description=_OLD)]
+NewExpiry = Annotated[list[_Expiry], Meta(description=_EXPIRY)]
+
+
+def describe_rules(
+    properties: BucketProperties,
+) -> tuple[KeptVersions | None, list[ExpiryRule], list[str]]:
+    """Return the `old_versions`, the `expiry` and the `other_rules` of a bucket."""
+    rules = decode_rules(properties.document(LIFECYCLE))
+    old = _rule_of_old_versions(rules)
+    return (
+        None if old is None else KeptVersions(old.noncurrent_days, old.noncurrent_kept),
+        [
+            ExpiryRule(rule.days or 0, rule.filter.prefix or "")
+            for rule in rules
+            if _is_expiry(rule)
+        ],
+        [rule.id for rule in rules if rule is not old and not _is_expiry(rule)],
+    )
+
+
+def change_rules(
+    properties: BucketProperties,
+    old_versions: NewOldVersions | UnsetType | None,
+    expiry: NewExpiry | UnsetType,
+) -> dict[str, str]:
+    """Return the bucket's document with the changed rules, by its name. Raise `BadRequest`."""
+    rules = list(decode_rules(properties.document(LIFECYCLE)))
+    if old_versions is not UNSET:
+        before = _rule_of_old_versions(rules)
+        rules = [rule for rule in rules if rule is not before]
+        if old_versions is not None:
+            days, kept = old_versions.days, old_versions.kept
+            base = before or _new_rule("old-versions", rules, "", removes_markers=True)
+            rules.append(msgspec.structs.replace(base, noncurrent_days=days, noncurrent_kept=kept))
+    if expiry is not UNSET:
+        _check_count(expiry)
+        if not _XML_TEXT.fullmatch("".join(each.prefix for each in expiry)):
+            why = "A prefix has a control character, which S3 clients could not read."
+            raise BadRequest("bad_settings", why)
+        rules = [rule for rule in rules if not _is_expiry(rule) or _expiry_of(rule) in expiry]
+        known = [_expiry_of(rule) for rule in rules if _is_expiry(rule)]
+        for each in (each for each in expiry if each not in known):
+            rules.append(_new_rule("expiry", rules, each.prefix, days=each.days))
+    _check_count(rules)
+    return {LIFECYCLE: encode_rules(rules) if rules else ""}
+
+
+def _check_count(rules: Sequence[object]) -> None:
+    if len(rules) > RULES_MAX:
+        raise BadRequest("bad_settings", f"A bucket has at most {RULES_MAX} rules.")
+
+
+def _new_rule(name: str, rules: Sequence[LifecycleRule], prefix: str, **does: Any) -> LifecycleRule:
+    """Return a rule with an id that none of `rules` has."""
+    taken = {rule.id for rule in rules}
+    free = next(f"{name}-{number}" for number in count(1) if f"{name}-{number}" not in taken)
+    return LifecycleRule(free, True, Filter(prefix=prefix), **does)
+
+
+def _only_does(rule: LifecycleRule, *fields: str) -> bool:
+    """Return True if a rule is enabled, chooses files by a prefix, and has no other fields set."""
+    chosen = Filter(prefix=rule.filter.prefix, form=rule.filter.form)
+    return rule == LifecycleRule(rule.id, True, chosen, **{f: getattr(rule, f) for f in fields})
+
+
+def _is_expiry(rule: LifecycleRule) -> bool:
+    return rule.days is not None and _only_does(rule, "days")
+
+
+def _expiry_of(rule: LifecycleRule) -> _Expiry:
+    return _Expiry(rule.days or 0, rule.filter.prefix or "")
+
+
+def _rule_of_old_versions(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:
+    """Return the first rule that only removes old versions, and does so for all files."""
+    fields = ("noncurrent_days", "noncurrent_kept", "removes_markers")
+    found = (r for r in rules if r.noncurrent_days and not r.filter.prefix)
+    return next((rule for rule in found if _only_does(rule, *fields)), None)
