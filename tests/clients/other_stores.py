@@ -6,10 +6,11 @@ import base64
 import os
 import shutil
 import subprocess
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from queue import SimpleQueue
+from threading import Thread
 from typing import Any, NamedTuple
 
 import pytest
@@ -39,29 +40,36 @@ class RealStore(NamedTuple):
 
 
 @contextmanager
-def _running(log: Path, *command: str, env: Mapping[str, str] = {}) -> Iterator[None]:
+def _running(log: Path, ready: bytes, *command: str, env: Mapping[str, str] = {}) -> Iterator[None]:
+    """Run a server, and wait until a line of its output has the text `ready`."""
     if shutil.which(command[0]) is None:
         pytest.skip(f"{command[0]} is missing. `make test-clients` installs it with micromamba.")
-    with log.open("wb") as out:
-        process = subprocess.Popen(
-            command, env={**os.environ, **env}, stdout=out, stderr=out, preexec_fn=die_with_parent
-        )
+    process = subprocess.Popen(
+        command,
+        env={**os.environ, **env},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        preexec_fn=die_with_parent,
+    )
+    is_ready = SimpleQueue[bool]()
+
+    def copy_output() -> None:
+        with process.stdout as lines, log.open("wb", buffering=0) as out:
+            for line in lines:
+                out.write(line)
+                if ready in line:
+                    is_ready.put(True)
+        is_ready.put(False)
+
+    copying = Thread(target=copy_output, daemon=True)
+    copying.start()
     try:
+        assert is_ready.get(timeout=START_S), log.read_text()
         yield
     finally:
         process.kill()
         process.wait()
-
-
-def _retry(work: Any) -> Any:
-    deadline = time.monotonic() + START_S
-    while True:
-        try:
-            return work()
-        except Exception:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.2)
+        copying.join()
 
 
 @contextmanager
@@ -77,8 +85,8 @@ def run_minio(folder: Path) -> Iterator[RealStore]:
         "MINIO_UPDATE": "off",
     }
     options = ("--address", f"127.0.0.1:{port}", "--certs-dir", str(folder / "certs"))
-    with _running(folder / "log", "minio", "server", str(folder / "data"), *options, env=env):
-        _retry(store.client().list_buckets)
+    command = ("minio", "server", str(folder / "data"), *options)
+    with _running(folder / "log", b"API: http", *command, env=env):
         yield store
 
 
@@ -95,8 +103,7 @@ def run_garage(folder: Path) -> Iterator[RealStore]:
         f'[s3_api]\ns3_region = "garage"\napi_bind_addr = "127.0.0.1:{port}"\n'
     )
     garage = ("garage", "-c", str(conf))
-    with _running(folder / "log", *garage, "server"):
-        _retry(lambda: run(*garage, "status"))
+    with _running(folder / "log", b"S3 API server listening", *garage, "server"):
         node = run(*garage, "node", "id", "-q").partition("@")[0]
         run(*garage, "layout", "assign", "-z", "a", "-c", "1G", node)
         run(*garage, "layout", "apply", "--version", "1")

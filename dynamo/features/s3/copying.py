@@ -118,8 +118,8 @@ async def read_source(store: S3Store, call: S3Call) -> tuple[ReadResult, Version
         if b"+" not in raw:
             raise
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
-        name = _read_source_name(raw.replace(b"+", b" "))
-        found, version = await _find_source(store, call, (*name, version_id))
+        spaced = _read_source_name(raw.replace(b"+", b" "))
+        found, version = await _find_source(store, call, (*spaced, version_id))
     require_owner(call, found.bucket, "x-amz-source-expected-bucket-owner")
     given = {name: call.header(header) for header, name in _CONDITIONS.items()}
     for name in ("if_match", "if_none_match"):

@@ -1,10 +1,8 @@
-"""Locks and tags of versions."""
+"""The rules by which a lock protects a version."""
 
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from dynamo.features.object_lock.rules import (
     DefaultRetention,
@@ -15,7 +13,6 @@ from dynamo.features.object_lock.rules import (
     retention_of,
     why_locked,
 )
-from dynamo.features.tags.rules import InvalidTags, decode_tags, encode_tags
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.notes import RETENTION
@@ -87,32 +84,3 @@ def test_new_files_get_the_default_of_their_bucket() -> None:
     properties = plain.with_documents(1, {LOCK: encode_lock(default)})
     assert default_retention(properties) == default
     assert default.begin(5) == Retention("COMPLIANCE", 5 + 730 * 86_400_000)
-
-
-@given(
-    st.dictionaries(
-        st.text("abé _.:/=+-@&1", min_size=1, max_size=5).filter(lambda name: "&" not in name),
-        st.text("xyß =+/", max_size=5),
-        max_size=10,
-    )
-)
-def test_stored_tags_are_read_back_in_order(tags: dict[str, str]) -> None:
-    assert list(decode_tags(encode_tags(tags.items())).items()) == list(tags.items())
-
-
-@pytest.mark.parametrize(
-    "tags",
-    [
-        [("", "x")],
-        [("k" * 129, "")],
-        [("k", "v" * 257)],
-        [("aws:k", "v")],
-        [("k&", "v")],
-        [("k", "\n")],
-        [("k", "1"), ("k", "2")],
-        [(str(i), "") for i in range(11)],
-    ],
-)
-def test_bad_tags_are_refused(tags: list[tuple[str, str]]) -> None:
-    with pytest.raises(InvalidTags):
-        encode_tags(tags)
