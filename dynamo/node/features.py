@@ -21,12 +21,12 @@ from dynamo.features.conditions.take_over import ProposalTakeOver
 from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
-from dynamo.features.deliveries.http_client.client import Outbound
+from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
-from dynamo.features.feed.reading import FeedReader
+from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.feed.rules.listening import is_listened
 from dynamo.features.feed.service import Feed
 from dynamo.features.first_release.responder import FirstReleaseRequests
@@ -101,7 +101,7 @@ class Features:
         kernel.storage.records.hooks.append(feed.responder)
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
         _add_background(kernel, config, feed, self.acceptor)
-        self.deliveries = _build_deliveries(kernel, config, self.changes)
+        self.mirrors, self.deliveries = _build_deliveries(kernel, config, self.changes)
         env.metrics.add_gauges(partial(delivery_readings, self.deliveries))
         self.problem_sources = (self.deliveries,)
         self.processes = OwnProcesses(kernel.cluster.view, kernel.cluster.identity, env.reactor)
@@ -127,13 +127,11 @@ class Features:
         """Yield the features' web applications for the API port."""
         config, coordinator = self._preparation.config, self._kernel.coordinator
         view, agreed_clock = self._kernel.cluster.view, self._kernel.cluster.agreed_clock
-        mirrors = self.deliveries.kinds["copy"]
-        assert isinstance(mirrors, Mirrors)
         yield VersionsApi(coordinator).app
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app
-        yield MirrorsApi(mirrors).app
-        yield RemotesApi(mirrors).app
+        yield MirrorsApi(self.mirrors).app
+        yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, agreed_clock, config.lifecycle.day_seconds).app
         yield SettingsApi(coordinator).app
         yield from self.access.routes()
@@ -141,25 +139,12 @@ class Features:
 
     def s3(self) -> ApiRoutes:
         """Return the web application of the S3 port."""
-        # Only a node with this port needs these modules, which take long to load.
-        from dynamo.features.s3.api import S3Api
-        from dynamo.features.s3.store import S3Store
+        from dynamo.node.s3_port import build_s3  # It takes long to load.
 
-        kernel, rng = self._kernel, self._kernel.env.dice()
-
-        def new_id() -> str:
-            return rng.randbytes(16).hex()
-
-        names = frozenset(name.lower() for name in (*kernel.settings.host_names, "localhost"))
-        store = S3Store(
-            kernel.coordinator,
-            new_id,
-            self.access.keys.table.keys,
-            kernel.cluster.agreed_clock,
-            in_thread=kernel.env.in_thread,
-            deliveries=self.deliveries,
+        kernel, config = self._kernel, self._preparation.config
+        return build_s3(
+            kernel, config, self.access.gate, kernel.coordinator.encryption, self.changes
         )
-        return S3Api(store, self.access.gate, names, new_id).app
 
 
 def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Acceptor) -> None:
@@ -185,16 +170,18 @@ def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Accept
     )
 
 
-def _build_deliveries(kernel: Kernel, config: Config, feed: FeedReader) -> DeliveryService:
-    """Return the deliveries. Register with the local replica the request that peers may send."""
-    events, coordinator, wall_ms = config.events, kernel.coordinator, kernel.cluster.wall_ms
+def _build_deliveries(
+    kernel: Kernel, config: Config, feed: Feed
+) -> tuple[Mirrors, DeliveryService]:
+    """Return the mirrors, and the service that runs them and the webhooks."""
+    events, coordinator = config.events, kernel.coordinator
     own_ports = partial(list_own_ports, config, kernel.cluster.view)
-    outbound = Outbound(kernel.env.reactor, own_ports, config.proxies)
-    service = DeliveryService(coordinator, feed, outbound, wall_ms, events.keep_seconds)
-    service.add_kind(Webhooks(events.webhooks, outbound, wall_ms))
-    service.add_kind(Mirrors(coordinator, outbound, events.keep_seconds))
+    http = HttpClients(kernel.env.reactor, own_ports, config.proxies)
+    webhooks = Webhooks(events.webhooks, http, kernel.cluster.wall_ms)
+    mirrors = Mirrors(coordinator, coordinator.encryption, http, events.keep_seconds)
+    service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)
     kernel.replica.local.handlers.update(service.handlers())
-    return service
+    return mirrors, service
 
 
 def list_own_ports(config: Config, view: Membership) -> Iterator[Address]:

@@ -13,6 +13,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import BucketFull, DynamoError, NotReady
+from dynamo.features.access.rights import RequestAccess
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
@@ -86,8 +87,8 @@ class OfferReceiver:
     encryption: Encryption
     bucket: Bucket
     request: Offers
-    require: Callable[[str, str], None]
-    """Raises `AccessDenied` unless the sender may do an action of S3 with a file."""
+    access: RequestAccess
+    """The rights of the sender."""
 
     async def take_all(self) -> list[Reply]:
         """Return the reply to each offer."""
@@ -104,7 +105,7 @@ class OfferReceiver:
         try:
             check_offer(offer, self.coordinator.wall_ms())
             for action in list_actions(offer):
-                self.require(action, offer.key)
+                self.access.require(action, self.bucket.name, offer.key)
             is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
             if is_version and not versioning_of(self.bucket.properties):
                 raise bad_offer("The other bucket keeps no versions.")
@@ -140,7 +141,7 @@ class OfferReceiver:
             self._require_unlocked(held, offer, is_kept=step == "join notes")
             is_kept_by_put = versioning_of(self.bucket.properties) == "Enabled"
             if step == "replace" and (is_kept_by_put or offer.version_id != NULL):
-                self.require("DeleteObjectVersion", offer.key)
+                self.access.require("DeleteObjectVersion", self.bucket.name, offer.key)
         if step == "join notes":
             assert held is not None
             await self._join_notes(held, offer, found.replicas)

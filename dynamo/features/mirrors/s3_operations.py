@@ -210,7 +210,7 @@ def _status(is_enabled: bool) -> str:
 @operations.route(f"GET /bucket?{RESOURCE}", "HeadBucket")
 async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
     """Tell a mirror what the bucket can do."""
-    access = call.request.access
+    access = call.access
     access.require("see", call.bucket)
     is_owner = access.is_allowed(_OWNER, call.bucket)
     greeting = make_greeting(store.coordinator, call.known_bucket, is_owner=is_owner)
@@ -220,7 +220,7 @@ async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
 @operations.route(f"POST /bucket?{RESOURCE}", "PutObject")
 async def take_offers(store: S3Store, call: S3Call) -> Answer:
     """Take the offers in the body, and reply to each."""
-    access = call.request.access
+    access = call.access
     access.require(_OWNER, call.bucket)
     data = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
     access.confirm()
@@ -231,11 +231,8 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
     if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:
         raise invalid_request(f"Name a site, and make at most {OFFERS_MAX} offers.")
 
-    def require(action: str, key: str) -> None:
-        access.require(action, call.bucket, key)
-
     bucket = await store.coordinator.find_bucket(call.bucket)
-    receiver = OfferReceiver(store.coordinator, store.encryption, bucket, request, require)
+    receiver = OfferReceiver(store.coordinator, store.encryption, bucket, request, access)
     # To join the pieces of a huge file may take longer than the sender waits.
     replies = await to_the_end(receiver.take_all())
     return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))

@@ -1,0 +1,45 @@
+"""Builds the S3 API from the features that take part in it.
+
+Only a node with that port imports this module, because those of S3 take long to load.
+"""
+
+from __future__ import annotations
+
+from dynamo.config import Config
+from dynamo.features.access.gate import Gate
+from dynamo.features.encryption.service import Encryption
+from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.lifecycle import s3_operations as lifecycle
+from dynamo.features.mirrors import s3_operations as mirrors
+from dynamo.features.object_lock import s3_operations as object_lock
+from dynamo.features.s3.api import S3Api
+from dynamo.features.s3.store import S3Store
+from dynamo.features.webhooks.s3_operations import Notifications
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.assembly.kernel import Kernel
+
+
+def build_s3(
+    kernel: Kernel, config: Config, gate: Gate | None, encryption: Encryption, feed: Feed
+) -> ApiRoutes:
+    """Return the web application of the S3 port."""
+    rng, notifications = kernel.env.dice(), Notifications(config.events.webhooks, feed)
+    store = S3Store(
+        coordinator=kernel.coordinator,
+        new_id=lambda: rng.randbytes(16).hex(),
+        users=kernel.storage.buckets.access.keys,
+        wall_clock=kernel.cluster.agreed_clock,
+        in_thread=kernel.env.in_thread,
+        encryption=encryption,
+        locks=object_lock.LockHeaders(kernel.cluster.agreed_clock),
+        expiry=lifecycle.ExpiryHeaders(),
+        events=notifications,
+    )
+    operations = (
+        *object_lock.operations,
+        *lifecycle.operations,
+        *notifications.operations,
+        *mirrors.operations,
+    )
+    names = frozenset(name.lower() for name in (*config.host_names, "localhost"))
+    return S3Api(store, gate, names, operations).app
