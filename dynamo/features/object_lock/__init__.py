@@ -1,1 +1,5 @@
-"""Object lock: versions that nobody may delete before a date, or while a legal hold is on."""
+"""Object lock: versions that nobody may delete before a date, or while a legal hold is on.
+
+rules           when a version is protected, and how a retention may change
+s3_operations   `?object-lock`, `?retention`, `?legal-hold`, and the `LockHooks` of S3
+"""

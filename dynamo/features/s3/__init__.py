@@ -1,4 +1,23 @@
 """The S3 API, on a port of its own (`listen.s3`). It serves the same buckets and files as `/v1`.
 
-`s3_api` finds the operation that a request asks for. Operations are functions of an `S3Call`.
+An operation is a function of an `S3Call`, declared at its handler with `@operations.route`. Locks,
+lifecycle rules, webhooks and mirrors have theirs in their own folders, and `dynamo.node.s3_port`
+hands them in.
+
+    api, operations, call     admit a request, find its operation, read its bucket and key
+    store, hooks              what the operations use, and where other features take part in them
+    errors, xml               codes of errors; reading and writing XML
+    buckets, listing          make, delete and list buckets; list objects
+    objects, attributes       PUT, GET and HEAD; GetObjectAttributes
+    copying, deletion         CopyObject; DeleteObject and DeleteObjects (`delete_conditions`)
+    post_object, multipart/   uploads by HTML forms; uploads in parts
+    uploads, bodies           the body of an upload, `aws-chunked`, and `checksums`
+    versioning, tagging       `?versioning`, `?versions` and `?tagging`
+    encryption                the headers of SSE-S3 and SSE-C; `?encryption` is `bucket_encryption`
+    access/                   ACLs, bucket policies and CORS
+    bucket_configuration      reads and changes a setting of a bucket
+    stored_objects, notes     find an object if the client may; its tags, locks and ACL
+    unsupported_*             operations and headers that are refused, or have no effect
+    slow_answers              keeps the connection of a long copy alive
+    verbs/                    `dynamo connect`
 """
