@@ -12,14 +12,15 @@ from __future__ import annotations
 import random
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
-from dynamo.features.deliveries.rules.problems import delivery_problems
+from dynamo.features.mirrors.rules.problems import mirror_problems
+from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.kernel.hosts import member_name
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Snapshot
@@ -31,6 +32,11 @@ Publish = Callable[[str, Any], None]
 
 def iso(at: datetime) -> str:
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def delivery_problems(deliveries: Sequence[DeliveryStatus], now: float) -> list[Any]:
+    """Return the problems that a node finds in these deliveries."""
+    return [*mirror_problems(deliveries, now), *webhook_problems(deliveries, now)]
 
 
 def made_up_deliveries(now: float, name: str = "thumbnails") -> list[DeliveryStatus]:

@@ -9,6 +9,7 @@ from dynamo.errors import Unavailable
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.ops.problems.rules.snapshot import Problem
 
 
 class DeliveryFailed(Unavailable):
@@ -120,6 +121,9 @@ class TargetKind(Protocol):
 
         This is asked again whenever the bucket or an entry of the table of buckets has changed.
         """
+
+    def find_problems(self, deliveries: Sequence[DeliveryStatus], now: float) -> Iterable[Problem]:
+        """Return the problems of the deliveries of this kind among all that are troubled."""
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> ChangeSender:
         """Return the sender of a delivery whose target is in `at_once`."""

@@ -26,7 +26,6 @@ from dynamo.features.deliveries.rules.deliveries import (
     is_troubled,
     sending_order,
 )
-from dynamo.features.deliveries.rules.problems import delivery_problems
 from dynamo.features.deliveries.worker import (
     DeliveryWorker,
     TargetScheduler,
@@ -88,7 +87,7 @@ class DeliveryService:
         self.kinds = {each.kind: each for each in kinds}
         self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
         """The targets to which this member has sent, by kind and name."""
-        self.wall_ms, self._http = coordinator.writer.wall_ms, http
+        self._wall_ms, self._http = coordinator.writer.wall_ms, http
         self._coordinator, self._view = coordinator, coordinator.view
         self._buckets = coordinator.buckets.buckets
         self._clock: IReactorTime = http.reactor
@@ -150,8 +149,10 @@ class DeliveryService:
         return found
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the problems of the cluster's webhooks and mirrors, for the self-check."""
-        return delivery_problems(self.troubled(), self.wall_ms() / 1000)
+        """Yield the problems of all targets of the cluster, for the self-check."""
+        troubled, now = self.troubled(), self._wall_ms() / 1000
+        for _, kind in sorted(self.kinds.items()):
+            yield from kind.find_problems(troubled, now)
 
     def troubled(self) -> list[DeliveryStatus]:
         """Return the deliveries of the cluster that somebody may have to look after.
@@ -172,7 +173,7 @@ class DeliveryService:
                 yield worker.describe()
 
     def _answer(self, op: DeliveriesRead) -> DeliveriesReply:
-        now_ms, own = self.wall_ms(), self.describe_own(op.bucket)
+        now_ms, own = self._wall_ms(), self.describe_own(op.bucket)
         wanted = tuple(each for each in own if not op.is_troubled or is_troubled(each, now_ms))
         return DeliveriesReply(wanted, self._lacking())
 

@@ -12,12 +12,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.interfaces import Audited, DeliveryFailed, FileFailure, FilesFailed
-from dynamo.features.deliveries.rules.deliveries import (
-    KEYS_SHOWN,
-    DeliveryStatus,
-    explain_holding,
-    offer_ways_out,
-)
+from dynamo.features.deliveries.rules.deliveries import KEYS_SHOWN, DeliveryStatus
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import PairedPage, read_page
@@ -31,6 +26,7 @@ from dynamo.features.mirrors.rules.last_copies import (
     add_spot,
 )
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, arrived_ms
+from dynamo.features.mirrors.rules.problems import explain_holding, offer_ways_out
 from dynamo.features.mirrors.s3_client.labels import label_in
 from dynamo.features.mirrors.source_bucket import SyncTask, WantedFile
 from dynamo.features.mirrors.sync_to_s3 import AT_ONCE

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 
 import attrs
@@ -11,17 +11,19 @@ import msgspec
 from dynamo.errors import Refused
 from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
+from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.rules.changes import EVERYTHING
 from dynamo.features.mirrors.remotes import Remotes
 from dynamo.features.mirrors.replicator import Capabilities, Replicator, prepare
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, mirrors_of
+from dynamo.features.mirrors.rules.problems import mirror_problems
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
 from dynamo.features.mirrors.sender import MirrorSender
 from dynamo.features.mirrors.stored_state import StoredState
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.ops.problems.rules.snapshot import Problem
 
 AT_ONCE = 8
 """Files, or batches of small ones, that a member sends to one remote at the same time."""
@@ -82,6 +84,9 @@ class Mirrors:
                 msgspec.msgpack.encode([remote, mirror.resumed_ms]), digest_size=8
             ).hexdigest(),
         )
+
+    def find_problems(self, deliveries: Sequence[DeliveryStatus], now: float) -> Iterable[Problem]:
+        return mirror_problems(deliveries, now)
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> MirrorSender:
         """Return the sender of a delivery."""

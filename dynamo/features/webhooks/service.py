@@ -17,13 +17,15 @@ from dynamo.config.schema import Webhook
 from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetAnswer
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.deliveries import Delivery, Kind
+from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.listening import NOTIFICATION
 from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, Ticket
 from dynamo.features.webhooks.rules.notification import EventRule, Notification
+from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.ops.problems.rules.snapshot import Problem
 
 _OF_ALL_FILES = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
 """Statuses that say more about the receiver than about the event."""
@@ -45,6 +47,9 @@ class Webhooks:
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
         text = bucket.properties.document(NOTIFICATION)
         return Notification.decode(text).list_deliveries() if text else ()
+
+    def find_problems(self, deliveries: Sequence[DeliveryStatus], now: float) -> Iterable[Problem]:
+        return webhook_problems(deliveries, now)
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> WebhookSender:
         receiver = self._receivers[delivery.target]

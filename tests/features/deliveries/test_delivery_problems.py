@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.deliveries.rules.problems import delivery_problems
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import Snapshot
-from tests.support.made_up_cluster import made_up_deliveries
+from tests.support.made_up_cluster import delivery_problems, made_up_deliveries
 
 NOW = 1_800_000_000
 CURRENT, REFUSING, FAILING, UNSERVED, UNKNOWN = made_up_deliveries(NOW)

@@ -6,14 +6,11 @@ the changes of one bucket to one target.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Literal
 
 import msgspec
-
-from dynamo.text.phrases import NAMES_MAX, spoken_count, spoken_names
 
 Kind = Literal["webhook", "copy"]
 
@@ -138,44 +135,6 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     omissions: tuple[str, ...] = ()
     """The things that some copies lack, because the other store does not keep them."""
-
-    @property
-    def resume_command(self) -> str:
-        """The command that lets a mirror go on, without its decision."""
-        return f"dynamo mirror resume {shlex.quote(self.bucket)} {shlex.quote(self.mirror)}"
-
-
-def explain_holding(status: DeliveryStatus) -> str:
-    """Return what it means that a mirror holds files."""
-    files = "at least " * status.has_more_held + spoken_count(status.held, "file")
-    which = f"{files} of {status.bucket}: {spoken_examples(status.held_keys, status.held)}."
-    if status.is_stopped:
-        return (
-            f"The other side is ahead in {which} This side has lost what it once sent, as after a "
-            "restore from snapshots. The mirror replaces and deletes no copy now, but sends new "
-            "files."
-        )
-    return (
-        f"The other side has contents that this side does not know, in {which} The mirror leaves "
-        "them, because they may be the last copies. It goes on with all other files."
-    )
-
-
-def offer_ways_out(status: DeliveryStatus) -> str:
-    """Return a text with the two commands that end the holding."""
-    command = status.resume_command
-    return (
-        f"To bring these files here, run `{command} --fetch`. To give them up, run "
-        f"`{command} --overwrite`."
-    )
-
-
-def spoken_examples(names: Sequence[str], count: int) -> str:
-    """Return the first few of `count` names."""
-    if count <= NAMES_MAX:
-        return spoken_names(names)
-    shown = sorted(names)[: NAMES_MAX - 1]
-    return f"{', '.join(shown)} and {count - len(shown):,} others"
 
 
 def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:

@@ -1,4 +1,4 @@
-"""Rules that find problems of webhooks and of mirrors.
+"""The problems that every kind of target can have.
 
 A target has each problem once, however many buckets are sent to it. All nodes say the same
 sentence, so numbers that change stand only in what the problem means.
@@ -6,15 +6,13 @@ sentence, so numbers that change stand only in what the problem means.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from dynamo.features.deliveries.rules.deliveries import (
-    DeliveryStatus,
-    explain_holding,
-    spoken_examples,
-)
+import attrs
+
+from dynamo.features.deliveries.rules.deliveries import GAP_SHOWN_MS, DeliveryStatus
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
-from dynamo.text.phrases import spoken_count, spoken_names, spoken_time
+from dynamo.text.phrases import NAMES_MAX, spoken_count, spoken_names, spoken_time
 
 FAILS_S = 5.0
 """Seconds for which a target must have failed. A single failure is no problem."""
@@ -22,61 +20,74 @@ FAILS_S = 5.0
 BEHIND_S = 300.0
 """Seconds for which a change must have waited at a target that works."""
 
-GAP_S = 86400.0
-"""Seconds for which a gap in the feed, or a loss of copies, is reported."""
 
 REFUSED_FEW = 3
 """If a target has refused more files than these, and taken none since, it fails as a whole."""
 
-NOUNS = {"webhook": "webhook", "copy": "mirror"}
-
-_CHECK = {
-    "webhook": "Start the receiver, or correct its URL under events.webhooks.",
-    "copy": "Check that the other store is up, and that it accepts the mirror's key.",
-}
-_ALLOW = {
-    "webhook": "Add it under events.webhooks on the nodes and restart them, or take it out of the "
-    "bucket's notification configuration.",
-    "copy": "Add the remote again with `dynamo remote add`, or end the mirror with `dynamo mirror "
-    "rm`.",
-}
 
 Statuses = Sequence[DeliveryStatus]
 Words = tuple[str, str, str]
-"""What is the matter with a target, what that means, and what to do."""
+"""The matter with a target, its meaning, and the remedy."""
 
 
-def delivery_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
-    """Yield the problems of all targets. `now` is in seconds since the epoch."""
+Describe = Callable[[Statuses, "TargetWords"], Words]
 
-    def age_s(time_ms: int) -> float:
-        return now - time_ms / 1000
+
+@attrs.frozen(kw_only=True)
+class TargetWords:
+    """The name of a kind of targets, and the advice for its problems."""
+
+    noun: str
+    if_failing: str
+    if_unserved: str
+    if_refusing: str
+    after_gap: str
+
+
+def target_problems(deliveries: Statuses, now: float, words: TargetWords) -> Iterator[Problem]:
+    """Yield the problems of targets of one kind. `now` is in seconds since the epoch."""
 
     def fails(delivery: DeliveryStatus) -> bool:
         since_ms = delivery.failing_since_ms
-        return _is(delivery, "failing") and since_ms > 0 and age_s(since_ms) >= FAILS_S
+        return _is(delivery, "failing") and since_ms > 0 and now - since_ms / 1000 >= FAILS_S
 
-    yield from (_holds(delivery) for delivery in deliveries if delivery.held)
-
-    rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Callable[[Statuses], Words]]] = {
+    rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Describe]] = {
         "fails": (lambda d: fails(d) and not d.is_unreadable, _fails),
         "waits": (lambda d: fails(d) and d.is_unreadable, _unreadable),
         "unserved": (lambda d: d.state == "unserved", _unserved),
         "refuses": (lambda d: d.refused > 0 and not fails(d), _refuses),
         "behind": (lambda d: _is(d, "sending") and d.behind_s >= BEHIND_S, _behind),
-        "gap": (lambda d: d.gap_ms > 0 and age_s(d.gap_ms) < GAP_S, _gap),
-        "lost_copies": (lambda d: d.missed_ms > 0 and age_s(d.missed_ms) < GAP_S, _lost_copies),
+        "gap": (lambda d: is_recent(d.gap_ms, now), _gap),
     }
     for code, (applies, describe) in rules.items():
-        by_target: dict[tuple[str, str], list[DeliveryStatus]] = {}
-        for delivery in filter(applies, deliveries):
-            named = NOUNS[delivery.kind], delivery.title or delivery.target
-            by_target.setdefault(named, []).append(delivery)
-        for (noun, target), found in sorted(by_target.items()):
-            says, means, remedy = describe(found)
-            severity: Severity = "note" if code == "behind" else "warn"
-            says = f"The {noun} {target} {says}."
-            yield Problem(f"{noun}_{code}", severity, target, says, means, (Remedy(remedy),))
+        yield from once_per_target(filter(applies, deliveries), code, describe, words)
+
+
+def once_per_target(
+    deliveries: Iterable[DeliveryStatus], code: str, describe: Describe, words: TargetWords
+) -> Iterator[Problem]:
+    """Yield a problem for each target of these deliveries."""
+    by_target: dict[str, list[DeliveryStatus]] = {}
+    for delivery in deliveries:
+        by_target.setdefault(delivery.title or delivery.target, []).append(delivery)
+    severity: Severity = "note" if code == "behind" else "warn"
+    for target, found in sorted(by_target.items()):
+        says, means, remedy = describe(found, words)
+        says = f"The {words.noun} {target} {says}."
+        yield Problem(f"{words.noun}_{code}", severity, target, says, means, (Remedy(remedy),))
+
+
+def is_recent(time_ms: int, now: float) -> bool:
+    """Return True if a gap or a loss at this time is still reported. 0 stands for none."""
+    return time_ms > 0 and now - time_ms / 1000 < GAP_SHOWN_MS / 1000
+
+
+def spoken_examples(names: Sequence[str], count: int) -> str:
+    """Return the first few of `count` names."""
+    if count <= NAMES_MAX:
+        return spoken_names(names)
+    shown = sorted(names)[: NAMES_MAX - 1]
+    return f"{', '.join(shown)} and {count - len(shown):,} others"
 
 
 def _is(delivery: DeliveryStatus, state: str) -> bool:
@@ -86,78 +97,47 @@ def _is(delivery: DeliveryStatus, state: str) -> bool:
     return delivery.state == state and not only_refused
 
 
-def _holds(delivery: DeliveryStatus) -> Problem:
-    target, command = delivery.title or delivery.target, delivery.resume_command
-    what = "has stopped" if delivery.is_stopped else "holds back files"
-    return Problem(
-        "mirror_stopped" if delivery.is_stopped else "mirror_holds",
-        "bad" if delivery.is_stopped else "warn",
-        f"{target} {delivery.bucket} {delivery.mirror}",
-        f"The mirror of {delivery.bucket} to {target} {what}, because the other side is ahead.",
-        explain_holding(delivery),
-        (
-            Remedy(
-                "Bring these files here. No content is lost on that side.", f"{command} --fetch"
-            ),
-            Remedy("Or give them up. It shows how many, and asks.", f"{command} --overwrite"),
-        ),
-    )
-
-
-def _lost_copies(found: Statuses) -> Words:
-    means = f"Copies of files of {_buckets(found)} were missing there. They are sent again."
-    remedy = (
-        "Find out what has deleted them, such as a lifecycle rule or a lost disk. Then `dynamo "
-        "mirror verify` shows if all are back, and `dynamo mirror resume` ends this warning."
-    )
-    return "has lost copies", means, remedy
-
-
-def _fails(found: Statuses) -> Words:
+def _fails(found: Statuses, words: TargetWords) -> Words:
     last = max(found, key=lambda delivery: delivery.last_error_ms)
     means = f"{last.last_error} {_waiting(found)} They are sent when it works again."
-    return "does not answer, or refuses what is sent", means, _CHECK[last.kind]
+    return "does not answer, or refuses what is sent", means, words.if_failing
 
 
-def _unreadable(found: Statuses) -> Words:
-    means = f"{found[0].last_error} Those of {_buckets(found)} are sent later, and none is lost."
+def _unreadable(found: Statuses, words: TargetWords) -> Words:
+    buckets = name_buckets(found)
+    means = f"{found[0].last_error} Those of {buckets} are sent later, and none is lost."
     remedy = "Start the nodes that are down. The target itself needs nothing."
     return "waits for nodes of this cluster", means, remedy
 
 
-def _unserved(found: Statuses) -> Words:
-    means = f"The changes of {_buckets(found)} are not sent meanwhile."
-    return "is known to no node that is up", means, _ALLOW[found[0].kind]
+def _unserved(found: Statuses, words: TargetWords) -> Words:
+    means = f"The changes of {name_buckets(found)} are not sent meanwhile."
+    return "is known to no node that is up", means, words.if_unserved
 
 
-def _refuses(found: Statuses) -> Words:
+def _refuses(found: Statuses, words: TargetWords) -> Words:
     count = sum(delivery.refused for delivery in found)
     files = "more than " * any(d.has_more_refused for d in found) + spoken_count(count, "file")
     examples = spoken_examples([f"{d.bucket}/{k}" for d in found for k in d.refused_keys], count)
     means = f"It lacks {files}: {examples}. {found[0].last_error} All others are sent."
-    remedy = "Look for the reason in its log. The files are tried again until it takes them."
-    if found[0].kind == "copy":
-        remedy = "Mend the cause. `dynamo mirror resume BUCKET` then tries all of them at once."
-    return "refuses some files", means, remedy
+    return "refuses some files", means, words.if_refusing
 
 
-def _behind(found: Statuses) -> Words:
+def _behind(found: Statuses, words: TargetWords) -> Words:
     remedy = "If it does not catch up, check its speed, and any limit on the bandwidth."
     return "is far behind", _waiting(found), remedy
 
 
-def _gap(found: Statuses) -> Words:
+def _gap(found: Statuses, words: TargetWords) -> Words:
     means = (
-        f"It was too far behind in {_buckets(found)}. It gets all files that are there, but may "
-        "still have files that were deleted meanwhile."
+        f"It was too far behind in {name_buckets(found)}. It gets all files that are there, but "
+        "may still have files that were deleted meanwhile."
     )
-    remedy = "Compare what the receiver knows with a listing of the bucket."
-    if found[0].kind == "copy":
-        remedy = "Compare both sides with `dynamo mirror verify`."
-    return "may have missed deletes", means, remedy
+    return "may have missed deletes", means, words.after_gap
 
 
-def _buckets(found: Statuses) -> str:
+def name_buckets(found: Statuses) -> str:
+    """Return the names of the buckets of some deliveries, in words."""
     return spoken_names({delivery.bucket for delivery in found})
 
 
@@ -165,10 +145,10 @@ def _waiting(found: Statuses) -> str:
     """Return a sentence on the changes that wait."""
     count = sum(delivery.waiting for delivery in found)
     if not count:
-        return f"The changes of {_buckets(found)} wait."
+        return f"The changes of {name_buckets(found)} wait."
     changes = spoken_count(count, "change")
     if any(delivery.has_more for delivery in found):
         changes = f"More than {changes}"
     oldest = spoken_time(max(delivery.behind_s for delivery in found))
     wait = f"waits, for {oldest}" if count == 1 else f"wait, the oldest for {oldest}"
-    return f"{changes} of {_buckets(found)} {wait}."
+    return f"{changes} of {name_buckets(found)} {wait}."

@@ -1,0 +1,22 @@
+"""The problems of webhooks, as `dynamo status` names them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dynamo.features.deliveries.rules.problems import Statuses, TargetWords, target_problems
+from dynamo.ops.problems.rules.snapshot import Problem
+
+_WORDS = TargetWords(
+    noun="webhook",
+    if_failing="Start the receiver, or correct its URL under events.webhooks.",
+    if_unserved="Add it under events.webhooks on the nodes and restart them, or take it out of the "
+    "bucket's notification configuration.",
+    if_refusing="Look for the reason in its log. The files are tried again until it takes them.",
+    after_gap="Compare what the receiver knows with a listing of the bucket.",
+)
+
+
+def webhook_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
+    """Yield the problems of the deliveries to webhooks. `now` is in seconds since the epoch."""
+    return target_problems([each for each in deliveries if each.kind == "webhook"], now, _WORDS)
