@@ -50,7 +50,7 @@ class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 @attrs.frozen
 class ProgressRecord:
-    """The place of one delivery's progress. All methods raise the errors of `Coordinator`."""
+    """The record with one delivery's progress. All methods raise the errors of `Coordinator`."""
 
     coordinator: Coordinator
     bucket: str

@@ -89,11 +89,11 @@ class FileExpiry:
         if action == "hide":
             await self._hide(bucket, file, client_left)
         else:
-            place = self._place_of(bucket, file, file.id)
+            found = self._record_of(bucket, file, file.id)
             notes = join_documents(file.version.notes, make_documents({EXPIRED: "true"}))
             expired = msgspec.structs.replace(file.version, notes=notes)
             await remove_version(
-                self.coordinator, place, expired, options=STRICT, client_left=client_left
+                self.coordinator, found, expired, options=STRICT, client_left=client_left
             )
 
     async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
@@ -140,21 +140,21 @@ class FileExpiry:
         draft = with_history(make_delete_marker(marker_id.encode()), file)
         draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
         if versioning_of(bucket.properties) != "Suspended":
-            place = self._place_of(bucket, file, marker_id)
+            found = self._record_of(bucket, file, marker_id)
         else:
-            place = await self.coordinator.get(
+            found = await self.coordinator.get(
                 bucket.name, file.key, options=STRICT, version_id=NULL
             )
-            if any(version.stamp >= stamp for version in place.record.versions):
+            if any(version.stamp >= stamp for version in found.record.versions):
                 return  # Somebody has written the file since.
-            follows = place_behind(place.record, file) if is_between else None
+            follows = place_behind(found.record, file) if is_between else None
             draft = msgspec.structs.replace(draft, stamp=stamp, follows=follows)
         await replace_version(
-            self.coordinator, place, draft, options=STRICT, client_left=client_left
+            self.coordinator, found, draft, options=STRICT, client_left=client_left
         )
 
-    def _place_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
-        """Return the place of a version, as `replace_version` and `remove_version` need it."""
+    def _record_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
+        """Return the record of a version, as `replace_version` and `remove_version` need it."""
         return ReadResult(
             bucket=bucket,
             key=file.key,

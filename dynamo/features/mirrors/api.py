@@ -67,7 +67,7 @@ class _Verification(msgspec.Struct, forbid_unknown_fields=True):
 
 class _Resumption(msgspec.Struct, forbid_unknown_fields=True):
     decision: Decision | None = None
-    """What becomes of the copies that may be the last ones, and are there now. "fetch" brings them
+    """The fate of the copies that may be the last ones, and are there now. "fetch" brings them
     here, and "overwrite" gives them up. With null they stay."""
 
     verified: bool = False

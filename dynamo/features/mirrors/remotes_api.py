@@ -55,7 +55,7 @@ class _NewRemote(msgspec.Struct, forbid_unknown_fields=True):
     """The third part of a temporary key."""
 
     region: str | UnsetType = UNSET
-    """That of a new remote is us-east-1."""
+    """A new remote has the region us-east-1."""
 
     ca: str | UnsetType = UNSET
     """The certificates to trust, in PEM. "" stands for those of the system."""

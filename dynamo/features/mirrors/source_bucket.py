@@ -65,7 +65,7 @@ class Original:
     """The read that has shown the version with its content, None after a scan."""
 
     known: KnownState = NO_RECORD
-    """What the record proves about a copy."""
+    """The state of the record, against which a copy is judged."""
 
     sender: str = ""
     """Names the bucket in the labels of copies."""

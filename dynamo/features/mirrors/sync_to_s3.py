@@ -275,8 +275,10 @@ class S3Sync:
         """
         known = {state.id: state.known for state in states}
         alive = {_label(state) for state in states if not state.version.deleted}
-        places = (at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive)
-        last_alive = max(places, default=-1)
+        positions = (
+            at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive
+        )
+        last_alive = max(positions, default=-1)
         guard, labels, left = self.guard, list[str](), None
         for at, (label, copy) in enumerate(copies):
             if label == MARKER or label in alive:

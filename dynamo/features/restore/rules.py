@@ -21,7 +21,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
 Finding = Literal["kept", "maybe_older", "absent", "not_kept", "maybe_not_kept"]
-"""What is known of a file at the moment.
+"""The knowledge about a file at the moment.
 
 kept             the wanted version is the file as it was
 maybe_older      the same, unless it was a later version, which is not kept

@@ -6,12 +6,14 @@ hands them in.
 
     api, operations, call     admit a request, find its operation, read its bucket and key
     store, hooks              what the operations use, and where other features take part in them
-    errors, xml               codes of errors; reading and writing XML
+    errors, error_answers     the codes of errors, and their responses
+    xml                       reads and writes XML
     buckets, listing          make, delete and list buckets; list objects
     objects, attributes       PUT, GET and HEAD; GetObjectAttributes
     copying, deletion         CopyObject; DeleteObject and DeleteObjects (`delete_conditions`)
     post_object, multipart/   uploads by HTML forms; uploads in parts
-    uploads, bodies           the body of an upload, `aws-chunked`, and `checksums`
+    uploads, aws_chunked      read the body of a request
+    digests, checksums        Content-MD5 and the ETag; the algorithms of `x-amz-checksum-*`
     versioning, tagging       `?versioning`, `?versions` and `?tagging`
     encryption                the headers of SSE-S3 and SSE-C; `?encryption` is `bucket_encryption`
     access/                   ACLs, bucket policies and CORS

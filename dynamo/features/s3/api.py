@@ -26,12 +26,12 @@ from dynamo.features.s3 import (
 from dynamo.features.s3.access import acls, cors, policies
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
+from dynamo.features.s3.error_answers import answer_error
 from dynamo.features.s3.errors import code_of
-from dynamo.features.s3.multipart import completion, listings, parts
+from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operations import Handler, Operation, OperationTable
 from dynamo.features.s3.slow_answers import answer_in_time
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.xml import answer_error
 from dynamo.http.browser_guard import FROM_PAGES
 from dynamo.http.errors import Answer
 from dynamo.http.request import AuditNote, Request
@@ -41,7 +41,7 @@ from dynamo.log import make_logger
 OPERATIONS = (
     *(*buckets.operations, *listing.operations, *versioning.operations),
     *(*objects.operations, *attributes.operations, *deletion.operations, *post_object.operations),
-    *(*completion.operations, *parts.operations, *listings.operations),
+    *(*creation.operations, *completion.operations, *parts.operations, *listings.operations),
     *(*acls.operations, *cors.operations, *policies.operations),
     *(*tagging.operations, *bucket_encryption.operations, *unsupported_operations.operations),
 )

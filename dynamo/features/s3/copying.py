@@ -10,9 +10,9 @@ from dynamo.errors import AccessDenied, NoSuchFile
 from dynamo.features.access.rights import stored_rights
 from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_allowed
 from dynamo.features.s3.access.users import require_owner
-from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
 from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
+from dynamo.features.s3.digests import ObjectBody, SentDigests
 from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption_headers, read_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.notes import read_notes

@@ -9,9 +9,10 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.s3.aws_chunked import FramedBody, ObjectBody, SentDigests, wrong_digest
+from dynamo.features.s3.aws_chunked import FramedBody
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import DEFAULT, HEADER, claimed_checksums, read_algorithm
+from dynamo.features.s3.checksums import DEFAULT
+from dynamo.features.s3.digests import ObjectBody, read_digests
 from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
 from dynamo.features.s3.store import S3Store, stored_meta
 from dynamo.features.s3.unsupported_headers import refuse_unsupported
@@ -21,16 +22,13 @@ from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.parameters import read_attempt
 from dynamo.rest.reading.conditions import OF_WRITES, admit_condition, quote_tags
-from dynamo.rest.reading.digests import Claim, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"
 DOCUMENT_BYTES_MAX = 64 * 1024
 
 _FRAMED = re.compile(rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAYLOAD(-TRAILER)?)")
-_SHA256 = re.compile(rb"[0-9a-f]{64}")
 _LENGTH = re.compile("[0-9]{1,18}")
-_MD5_BYTES = 16
 
 
 def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str = "") -> Upload:
@@ -41,7 +39,7 @@ def read_upload(store: S3Store, call: S3Call, key: bytes | None, algorithm: str 
     asks for something that is not supported.
     """
     refuse_unsupported(call, makes_object=not algorithm, heeded=() if algorithm else OF_WRITES)
-    content, sent = _content(call, needs_length=True), _sent_digests(call)
+    content, sent = _content(call, needs_length=True), read_digests(call)
     if not (algorithm or sent.checksums or sent.announced):
         algorithm = DEFAULT
     body = ObjectBody(content, sent, algorithm, store.in_thread)
@@ -87,37 +85,13 @@ async def read_document(
 ) -> bytes:
     """Return the whole body of a request, if it fits the digests that the client sent.
 
-    `has_checksum` is False if a checksum in the headers is about something else than this body.
-    Raise `TooLarge` if it has more than `limit` bytes, and `S3Error` if it needs a digest and has
-    none.
+    `has_checksum` is described at `read_digests`. Raise `TooLarge` if the body has more than
+    `limit` bytes, and `S3Error` if it needs a digest and has none.
     """
-    sent = _sent_digests(call) if has_checksum else SentDigests(_claims(call))
+    sent = read_digests(call, has_checksum=has_checksum)
     if needs_digest and not (b"content-md5" in call.fields or sent.checksums or sent.announced):
         raise invalid_request("Send the Content-MD5 or an x-amz-checksum header of the body.")
     return await read_all(ObjectBody(_content(call), sent, None, store.in_thread), limit)
-
-
-def _sent_digests(call: S3Call) -> SentDigests:
-    checksums, announced = claimed_checksums(call.fields), _announced(call)
-    named = call.header("x-amz-sdk-checksum-algorithm")
-    if named is not None and read_algorithm(named) not in {*checksums, announced}:
-        raise S3Error(
-            400,
-            "BadDigest" if checksums else "InvalidRequest",
-            f"The request names the checksum algorithm {named}, but has no such checksum.",
-        )
-    return SentDigests(_claims(call), checksums, announced)
-
-
-def _announced(call: S3Call) -> str | None:
-    """Return the algorithm of the checksum that will follow in a trailer, or None."""
-    trailer = call.fields.get(b"x-amz-trailer")
-    if trailer is None:
-        return None
-    name = trailer.decode("latin-1").strip().lower()
-    if not name.startswith(HEADER):
-        raise invalid_request("The value of x-amz-trailer is not supported.")
-    return read_algorithm(name.removeprefix(HEADER))
 
 
 def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
@@ -149,28 +123,3 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
     if payload.startswith(b"STREAMING-AWS4-HMAC-SHA256"):
         signer = call.access.frame_signer()
     return FramedBody(call.body, int(length), signer)
-
-
-def _claims(call: S3Call) -> list[Claim]:
-    """Return the digests in Content-MD5 and in the signature."""
-    claims = []
-    text = call.header("content-md5")
-    if text is not None:
-        md5 = decode_digest(text, _MD5_BYTES)
-        if md5 is None:
-            raise S3Error(400, "InvalidDigest", "Content-MD5 is not an MD5 digest in base64.")
-        claims.append(Claim("md5", md5, _wrong_md5))
-    signed = call.fields.get(b"x-amz-content-sha256", b"")
-    if _SHA256.fullmatch(signed):
-        claims.append(Claim("sha256", bytes.fromhex(signed.decode()), _not_signed))
-    return claims
-
-
-def _wrong_md5(claim: Claim, found: bytes) -> S3Error:
-    return wrong_digest("Content-MD5")
-
-
-def _not_signed(claim: Claim, found: bytes) -> S3Error:
-    return S3Error(
-        400, "XAmzContentSHA256Mismatch", "The SHA-256 of the body is not the one that was signed."
-    )

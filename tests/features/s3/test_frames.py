@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from dynamo.features.s3.aws_chunked import FramedBody
 
 from dynamo.errors import AccessDenied
 from dynamo.features.access.rules.signature_v4 import FrameSigner, signing_key
+from dynamo.features.s3.aws_chunked import FramedBody
 from dynamo.features.s3.errors import S3Error
 from dynamo.http.request_body import BufferedBody
 

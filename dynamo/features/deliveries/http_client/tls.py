@@ -27,7 +27,7 @@ _CAUSES = {
     26: "It is not for servers. Get one that allows serverAuth.",
     **dict.fromkeys((66, 67, 68), "Its key or its signature is too weak. Get a new one."),
 }
-"""What OpenSSL's codes for a refused certificate mean."""
+"""The meanings of OpenSSL's codes for a refused certificate."""
 
 
 class Untrusted(SSL.Error):

@@ -62,7 +62,7 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     id: str
 
     title: str = ""
-    """That of the `Delivery`. If it is empty, people are shown `target`."""
+    """The name under which people know the target. If it is empty, they are shown `target`."""
 
     state: Literal["current", "sending", "failing", "unserved", "unknown"]
     """`current`: nothing waits. `failing`: the last try has failed. `unserved`: no member that is

@@ -46,9 +46,9 @@ def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
 
 def _parse_proxy(text: str, variable: str) -> Proxy:
     scheme, _, rest = text.partition("://") if "://" in text else ("http", "", text)
-    user, _, place = rest.rpartition("@")
+    user, _, authority = rest.rpartition("@")
     try:
-        url = parse_url(f"{scheme}://{place}")
+        url = parse_url(f"{scheme}://{authority}")
     except ValueError:
         raise ValueError(
             f"The node's variable {variable} is not like http://HOST:PORT or "

@@ -1,4 +1,4 @@
-"""The findings of a mirror about the other bucket, and the place at which its audit goes on.
+"""The findings of a mirror about the other bucket, and the name at which its audit goes on.
 
 An *audit* goes through the listings of both buckets, round after round. It notices copies that are
 missing, and copies that this side does not know (`dynamo.features.mirrors.rules.last_copies`).
@@ -35,7 +35,7 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     has_more_held: bool = False
 
     resumed_ms: int = 0
-    """That of the mirror's rule, when the last round for it began."""
+    """`MirrorRule.resumed_ms` when the last round for it began."""
 
     caught_up_ms: int = 0
     """The time at which the mirror had read all files that the feed named at its beginning."""

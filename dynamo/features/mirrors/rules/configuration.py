@@ -78,7 +78,7 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_enabled: bool = True
 
     priority: int | None = None
-    """If several mirrors copy a file to the same place, that with the highest one decides."""
+    """If several mirrors copy a file to one destination, the highest priority decides."""
 
     role: str = ""
     arn: str = ""
@@ -120,7 +120,7 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def route(self) -> tuple[str, str, str]:
-        """The place and the prefix of the copies. Two mirrors of a bucket never have the same."""
+        """The destination and the prefix. Two mirrors of a bucket never have the same."""
         return self.remote, self.bucket, self.prefix
 
     def delivery_id(self, url: str) -> str:
@@ -196,7 +196,7 @@ def _rank(mirror: MirrorRule) -> tuple[int, int]:
 def note_site(
     properties: BucketProperties, destination: tuple[str, str], site: str, now_ms: int
 ) -> dict[str, str]:
-    """Return the documents which say that the bucket `site` was found at a place, or with "" none.
+    """Return the documents which say that a destination is the bucket `site`, or with "" none.
 
     `destination` has the names of a remote and of its bucket. If a mirror had found another one
     there, its copies are gone, and it begins again. The result is empty if nothing is new.

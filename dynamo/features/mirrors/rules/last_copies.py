@@ -29,7 +29,7 @@ Deletes = Literal["all", "markers", "none"]
 """The deletes that a mirror copies. With `markers`, the copies of deleted versions stay."""
 
 Ruling = Literal["go", "hold", "wait", "kept", "extra"]
-"""What becomes of a copy that differs.
+"""The fate of a copy that differs.
 
 `go`: it is replaced or deleted. `hold`: it may be the last one. `wait`: it could go, but the mirror
 has stopped. `kept`: such deletes are not copied. `extra`: nobody has asked to delete it.
@@ -42,7 +42,7 @@ class Copy(NamedTuple):
     etag: str
 
     stamp: int
-    """That of its original, 0 if the other store does not tell it."""
+    """The stamp of its original, 0 if the other store does not tell it."""
 
     arrived_ms: int
     """The time at which it was stored there, by the clock there. 0 if that is not known."""
@@ -60,10 +60,10 @@ class Copy(NamedTuple):
 
 
 class KnownState(NamedTuple):
-    """The state that this side has in the place of a copy."""
+    """The state that this side has of the record that a copy stands for."""
 
     stamp: int | None
-    """That of the last write or delete. It is 0 if that has none, and None without any record."""
+    """The stamp of the last write or delete. It is 0 if that has none, None without a record."""
 
     etag: str | None = None
     """None if no version is left."""
@@ -119,7 +119,7 @@ class OverwriteGuard:
     """Earlier deletes are not copied, because their copies may have been kept on purpose."""
 
     caught_up_ms: int = 0
-    """That of `AuditFindings`."""
+    """See `AuditFindings.caught_up_ms`."""
 
     is_two_way: bool = False
     """True if clients are meant to write there too. The later write then wins."""

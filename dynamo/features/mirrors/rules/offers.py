@@ -133,7 +133,7 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """True if it has other tags or locks than the offer."""
 
     has_mirrors: bool | None = None
-    """That of the `Greeting` at this moment. None from release 0.3."""
+    """`Greeting.has_mirrors` at this moment. None from release 0.3."""
 
     upload_id: str = ""
     lacking: tuple[int, ...] = ()

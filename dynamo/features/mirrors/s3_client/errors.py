@@ -132,12 +132,12 @@ def _name_right(asked: StoreRequest) -> str:
 
 def _find_region(answer: TargetAnswer, said: str) -> str:
     expected = re.search("expecting '([^']*)'", said)
-    places = (
+    candidates = (
         answer.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),
         _find(answer.body, b"Region"),
         expected[1] if expected else "",
     )
-    return next((text for text in places if re.fullmatch(r"[\w-]{1,64}", text, re.ASCII)), "")
+    return next((text for text in candidates if re.fullmatch(r"[\w-]{1,64}", text, re.ASCII)), "")
 
 
 def _find(body: bytes, name: bytes) -> str:

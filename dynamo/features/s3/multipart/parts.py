@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from dynamo.errors import CallersFault, TooLarge
 from dynamo.features.encryption.rules import NONCE_BYTES, crypt_from
 from dynamo.features.encryption.service import key_kind
-from dynamo.features.s3.aws_chunked import ObjectBody, SentDigests
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
 from dynamo.features.s3.copying import copied, read_source, source_headers
+from dynamo.features.s3.digests import ObjectBody, SentDigests
 from dynamo.features.s3.encryption import SOURCE, check_customer_key, read_customer_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.multipart.pending import (

@@ -24,6 +24,9 @@ CHECKSUM_META = HIDDEN_MARK + "upload-checksum"
 NONCE_META = HIDDEN_MARK + "nonce"
 """Metadata of a part with the nonce that it was encrypted with."""
 
+REPEATS_MAX = 100
+"""Versions or uploads of one object among which a repeated request looks for its own."""
+
 _LIST_MAX = 1000
 _LAST = "\U0010ffff"
 """The last of all characters. A marker that ends in it lies behind all names of a group."""

@@ -1,4 +1,4 @@
-"""Bodies of uploads: the frames of `aws-chunked`, and the digests over the content.
+"""Reads the content out of a body in the frames of `aws-chunked`.
 
 The AWS SDKs cut a body into frames, so that they can send a checksum behind it:
 
@@ -13,19 +13,11 @@ documentation.
 from __future__ import annotations
 
 import hashlib
-import hmac
 import re
-from collections.abc import Iterator, Mapping, Sequence
-
-import msgspec
 
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.s3.checksums import HEADER, SIZES, encoded, new_checksum
 from dynamo.features.s3.errors import S3Error, invalid_request
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
-from dynamo.rest.reading.digests import CheckedBody, Checksum, Claim, decode_digest
 from dynamo.runtime.byte_source import ByteSource
-from dynamo.runtime.worker_threads import Run
 
 LINE_BYTES_MAX = 1024
 """Length of the longest line between frames, and of all trailers together, in bytes."""
@@ -141,84 +133,6 @@ class FramedBody:
             self._held += more
         line, self._held = self._held[:end], self._held[end + 1 :]
         return line.removesuffix(b"\r")
-
-
-class SentDigests(msgspec.Struct, frozen=True):
-    """The digests of a body that a client has sent, or will send."""
-
-    claims: Sequence[Claim] = ()
-    """The digests that are only checked: Content-MD5, and the hash that the client has signed."""
-
-    checksums: Mapping[str, str] = {}
-    """The checksums that are also stored, by algorithm, in base64."""
-
-    announced: str | None = None
-    """Algorithm of a checksum that follows in a trailer."""
-
-
-class ObjectBody(CheckedBody):
-    """A checked body whose ETag and checksums are computed while it passes."""
-
-    def __init__(
-        self, source: ByteSource, sent: SentDigests, algorithm: str | None, in_thread: Run
-    ) -> None:
-        """`algorithm` is that of a checksum to compute in any case."""
-        self._sent = sent
-        self._stored = sorted(filter(None, {*sent.checksums, sent.announced, algorithm}))
-        checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
-        for name in self._stored:
-            checksums[name] = new_checksum(name)
-        super().__init__(source, sent.claims, checksums, in_thread)
-
-    def claims(self) -> Iterator[Claim]:
-        yield from self._claims
-        for name, text in (*self._sent.checksums.items(), *self._read_trailer()):
-            digest = decode_digest(text, SIZES[name]) or b""
-            # Only one text stands for a digest. Python decodes some others to it too.
-            yield Claim(name, digest if encoded(digest) == text else b"", _wrong_checksum)
-
-    def _read_trailer(self) -> list[tuple[str, str]]:
-        """Return the algorithm and the value of the checksum behind the body, if there is one.
-
-        Raise `S3Error` if the trailers are not those that the headers have announced.
-        """
-        announced, trailers = self._sent.announced, getattr(self._source, "trailers", None)
-        if not trailers and (announced is None or announced in self._sent.checksums):
-            # AWS's SDK for Java announces a trailer, but can send the checksum as a header instead.
-            return []
-        if not trailers:
-            raise S3Error(400, "MalformedTrailerError", "The announced checksum is missing.")
-        if announced is None or trailers.keys() != {HEADER + announced}:
-            raise S3Error(
-                400,
-                "MalformedTrailerError",
-                "The body has other trailers than x-amz-trailer announces. Nothing was stored.",
-            )
-        return [(announced, trailers[HEADER + announced])]
-
-    def describe(self, key: bytes | None) -> dict[str, str]:
-        """Return the ETag and the checksums once the body was read, as `Upload.describe` does.
-
-        The ETag is the MD5. If the body is encrypted under the customer `key`, the MD5 could betray
-        it to others who may list the bucket. So that key goes into the ETag as well. On AWS it is
-        no MD5 either.
-        """
-        md5 = self._running["md5"].digest()
-        described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
-        for name in self._stored:
-            described[CHECKSUM_MARK + name] = encoded(self._running[name].digest())
-        return described
-
-
-def wrong_digest(name: str) -> S3Error:
-    """Return the error for a body that does not have the digest with this name."""
-    return S3Error(
-        400, "BadDigest", f"The {name} that was sent is not that of the body. Nothing was stored."
-    )
-
-
-def _wrong_checksum(claim: Claim, found: bytes) -> S3Error:
-    return wrong_digest(claim.algorithm.upper())
 
 
 def _malformed() -> S3Error:

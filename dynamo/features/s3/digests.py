@@ -1,0 +1,161 @@
+"""Checks a body against the digests that its client sends, and computes its ETag and checksums."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Iterator, Mapping, Sequence
+
+import msgspec
+
+from dynamo.features.s3.aws_chunked import FramedBody
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import (
+    HEADER,
+    SIZES,
+    claimed_checksums,
+    encoded,
+    new_checksum,
+    read_algorithm,
+)
+from dynamo.features.s3.errors import S3Error, invalid_request
+from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
+from dynamo.rest.reading.digests import CheckedBody, Checksum, Claim, decode_digest
+from dynamo.runtime.byte_source import ByteSource
+from dynamo.runtime.worker_threads import Run
+
+_SHA256 = re.compile(rb"[0-9a-f]{64}")
+_MD5_BYTES = 16
+
+
+class SentDigests(msgspec.Struct, frozen=True):
+    """The digests of a body that a client has sent, or will send."""
+
+    claims: Sequence[Claim] = ()
+    """The digests that are only checked: Content-MD5, and the hash that the client has signed."""
+
+    checksums: Mapping[str, str] = {}
+    """The checksums that are also stored, by algorithm, in base64."""
+
+    announced: str | None = None
+    """Algorithm of a checksum that follows in a trailer."""
+
+
+class ObjectBody(CheckedBody):
+    """A checked body whose ETag and checksums are computed while it passes."""
+
+    def __init__(
+        self, source: ByteSource, sent: SentDigests, algorithm: str | None, in_thread: Run
+    ) -> None:
+        """`algorithm` is that of a checksum to compute in any case."""
+        self._sent = sent
+        self._stored = sorted(filter(None, {*sent.checksums, sent.announced, algorithm}))
+        checksums: dict[str, Checksum] = {"md5": hashlib.md5(usedforsecurity=False)}
+        for name in self._stored:
+            checksums[name] = new_checksum(name)
+        super().__init__(source, sent.claims, checksums, in_thread)
+
+    def claims(self) -> Iterator[Claim]:
+        yield from self._claims
+        for name, text in (*self._sent.checksums.items(), *self._read_trailer()):
+            digest = decode_digest(text, SIZES[name]) or b""
+            # Only one text stands for a digest. Python decodes some others to it too.
+            yield Claim(name, digest if encoded(digest) == text else b"", _wrong_checksum)
+
+    def _read_trailer(self) -> list[tuple[str, str]]:
+        """Return the algorithm and the value of the checksum behind the body, if there is one.
+
+        Raise `S3Error` if the trailers are not those that the headers have announced.
+        """
+        announced = self._sent.announced
+        trailers = self._source.trailers if isinstance(self._source, FramedBody) else {}
+        if not trailers and (announced is None or announced in self._sent.checksums):
+            # AWS's SDK for Java announces a trailer, but can send the checksum as a header instead.
+            return []
+        if not trailers:
+            raise S3Error(400, "MalformedTrailerError", "The announced checksum is missing.")
+        if announced is None or trailers.keys() != {HEADER + announced}:
+            raise S3Error(
+                400,
+                "MalformedTrailerError",
+                "The body has other trailers than x-amz-trailer announces. Nothing was stored.",
+            )
+        return [(announced, trailers[HEADER + announced])]
+
+    def describe(self, key: bytes | None) -> dict[str, str]:
+        """Return the ETag and the checksums once the body was read, as `Upload.describe` does.
+
+        The ETag is the MD5. If the body is encrypted under the customer `key`, the MD5 could betray
+        it to others who may list the bucket. So that key goes into the ETag as well. On AWS it is
+        no MD5 either.
+        """
+        md5 = self._running["md5"].digest()
+        described = {"etag": (hmac.digest(key, md5, "md5") if key else md5).hex()}
+        for name in self._stored:
+            described[CHECKSUM_MARK + name] = encoded(self._running[name].digest())
+        return described
+
+
+def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
+    """Return the digests in the headers of a request.
+
+    `has_checksum` is False if a checksum there is about something else than the body.
+    """
+    if not has_checksum:
+        return SentDigests(_claims(call))
+    checksums, announced = claimed_checksums(call.fields), _announced(call)
+    named = call.header("x-amz-sdk-checksum-algorithm")
+    if named is not None and read_algorithm(named) not in {*checksums, announced}:
+        raise S3Error(
+            400,
+            "BadDigest" if checksums else "InvalidRequest",
+            f"The request names the checksum algorithm {named}, but has no such checksum.",
+        )
+    return SentDigests(_claims(call), checksums, announced)
+
+
+def _announced(call: S3Call) -> str | None:
+    """Return the algorithm of the checksum that will follow in a trailer, or None."""
+    trailer = call.fields.get(b"x-amz-trailer")
+    if trailer is None:
+        return None
+    name = trailer.decode("latin-1").strip().lower()
+    if not name.startswith(HEADER):
+        raise invalid_request("The value of x-amz-trailer is not supported.")
+    return read_algorithm(name.removeprefix(HEADER))
+
+
+def _claims(call: S3Call) -> list[Claim]:
+    """Return the digests in Content-MD5 and in the signature."""
+    claims = []
+    text = call.header("content-md5")
+    if text is not None:
+        md5 = decode_digest(text, _MD5_BYTES)
+        if md5 is None:
+            raise S3Error(400, "InvalidDigest", "Content-MD5 is not an MD5 digest in base64.")
+        claims.append(Claim("md5", md5, _wrong_md5))
+    signed = call.fields.get(b"x-amz-content-sha256", b"")
+    if _SHA256.fullmatch(signed):
+        claims.append(Claim("sha256", bytes.fromhex(signed.decode()), _not_signed))
+    return claims
+
+
+def _wrong_digest(name: str) -> S3Error:
+    return S3Error(
+        400, "BadDigest", f"The {name} that was sent is not that of the body. Nothing was stored."
+    )
+
+
+def _wrong_checksum(claim: Claim, found: bytes) -> S3Error:
+    return _wrong_digest(claim.algorithm.upper())
+
+
+def _wrong_md5(claim: Claim, found: bytes) -> S3Error:
+    return _wrong_digest("Content-MD5")
+
+
+def _not_signed(claim: Claim, found: bytes) -> S3Error:
+    return S3Error(
+        400, "XAmzContentSHA256Mismatch", "The SHA-256 of the body is not the one that was signed."
+    )

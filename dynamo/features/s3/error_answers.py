@@ -1,0 +1,72 @@
+"""The responses for errors, in the XML that S3 clients read."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
+from dynamo.features.access.credentials import WrongSignature
+from dynamo.features.s3.errors import DECLARATION, XML, S3Error, code_of
+from dynamo.features.s3.xml import element
+from dynamo.http.errors import Answer, NotForS3, error_headers
+from dynamo.http.errors import answer_error as answer_in_json
+from dynamo.rest.conditional_requests import RangeNotSatisfiable
+
+
+def answer_error(
+    error: BaseException,
+    resource: str,
+    request_id: str,
+    fields: Mapping[bytes, bytes] = {},
+) -> Answer:
+    """Return the response for an error. `fields` are the headers of the request."""
+    status, code = code_of(error)
+    detail = str(error)
+    if status == 500:
+        detail = "This node had an unexpected error. Its log has the details."
+    headers = [XML, *(error.headers if isinstance(error, S3Error) else ())]
+    headers += error_headers(error, status)
+    elements = [
+        element("Code", code),
+        element("Message", detail),
+        _details(error, fields),
+        element("Resource", resource),
+        element("RequestId", request_id),
+    ]
+    return Answer(status, headers, DECLARATION + element("Error", None, *elements).encode())
+
+
+def describe_error(error: BaseException, path: bytes) -> Answer:
+    """Return the response for a request that did not reach the S3 API, such as a malformed one."""
+    return answer_error(error, path.decode("latin-1"), "")
+
+
+def describe_error_elsewhere(error: BaseException, path: bytes) -> Answer:
+    """Return the response for an error at the port of the other API.
+
+    If an S3 client came there by mistake, it can only show its user an error in XML.
+    """
+    is_for_s3 = isinstance(error, NotForS3)
+    return describe_error(error, path) if is_for_s3 else answer_in_json(error, path)
+
+
+def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
+    """Return the elements that only errors of this kind have.
+
+    `fields` are the headers of the request.
+    """
+    if isinstance(error, NoSuchBucket):
+        details = {"BucketName": error.bucket}
+    elif isinstance(error, NoSuchFile):
+        details = {"Key": error.key}
+    elif isinstance(error, RangeNotSatisfiable):
+        asked = fields.get(b"range", b"").decode("latin-1")
+        details = {"RangeRequested": asked, "ActualObjectSize": str(error.size)}
+    elif isinstance(error, PreconditionFailed):
+        details = {"Condition": "If-Match" if b"if-match" in fields else "If-Unmodified-Since"}
+    elif isinstance(error, WrongSignature):
+        return "".join(element(name, value) for name, value in error.signed.items())
+    else:
+        return ""
+    # XML cannot contain most characters that are not printable.
+    return "".join(element(k, v) for k, v in details.items() if v.isprintable())

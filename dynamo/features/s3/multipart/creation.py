@@ -1,0 +1,109 @@
+"""CreateMultipartUpload, which begins an upload."""
+
+from __future__ import annotations
+
+from typing import get_args
+
+from dynamo.features.encryption.service import default_key
+from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksums import DEFAULT, ChecksumType, can_join, read_algorithm
+from dynamo.features.s3.encryption import encryption_headers, read_key
+from dynamo.features.s3.errors import invalid_request
+from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
+from dynamo.features.s3.multipart.rights import require_beginning
+from dynamo.features.s3.notes import read_notes
+from dynamo.features.s3.operations import Operations
+from dynamo.features.s3.store import S3Store, stored_meta
+from dynamo.features.s3.unsupported_headers import refuse_unsupported
+from dynamo.features.s3.uploads import DEFAULT_TYPE
+from dynamo.features.s3.xml import element, xml_answer
+from dynamo.http.errors import Answer
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, split_marker
+from dynamo.rest.parameters import read_attempt
+
+operations = Operations()
+
+
+@operations.route("POST /bucket/key?uploads", "PutObject")
+async def create(store: S3Store, call: S3Call) -> Answer:
+    """Begin an upload.
+
+    If the same request comes again, because its answer was lost, the answer names the same upload.
+    """
+    meta = require_beginning(call)
+    refuse_unsupported(call, makes_object=True)
+    key, chosen = read_key(call), _read_choice(call)
+    bucket = call.known_bucket
+    meta |= stored_meta(call.fields)
+    if chosen is not None:
+        meta[CHECKSUM_META] = " ".join(chosen)
+    upload = Upload(
+        body=BufferedBody(b""),
+        content_type=call.header("content-type") or DEFAULT_TYPE,
+        meta=meta,
+        notes=read_notes(store, call, bucket),
+        key=default_key(bucket) if key is None else key,
+    )
+    begun_ms = store.coordinator.buckets.wall_ms()
+    attempt = read_attempt(call.request)
+    unique = store.new_id() if attempt is None else attempt.write.hex()
+    upload_id = make_upload_id(begun_ms, unique)
+    if attempt is not None and not attempt.first:
+        upload_id = await _find_earlier_upload(store, call, unique) or upload_id
+    written = await store.coordinator.put(
+        call.bucket,
+        marker(call.key, upload_id),
+        upload,
+        options=STRICT,
+        client_left=call.request.has_client_left,
+    )
+    elements = (
+        element("Bucket", call.bucket),
+        element("Key", call.key),
+        element("UploadId", upload_id),
+    )
+    answer = xml_answer("InitiateMultipartUploadResult", elements)
+    answer.headers.extend(store.expiry.of_upload(bucket.properties, call.key, begun_ms))
+    if chosen is not None:
+        answer.headers.append((b"X-Amz-Checksum-Algorithm", chosen[0].upper().encode()))
+        answer.headers.append((b"X-Amz-Checksum-Type", chosen[1].encode()))
+    assert written.version is not None
+    answer.headers.extend(encryption_headers(call, written.version))
+    return answer
+
+
+async def _find_earlier_upload(store: S3Store, call: S3Call, unique: str) -> str | None:
+    """Return the id of the upload that an earlier try of this request has begun, or None.
+
+    `unique` is the end of the id. All tries of a request share it.
+    """
+    page = await store.coordinator.list(
+        call.bucket,
+        prefix=marker(call.key, ""),
+        delimiter="",
+        start_after="",
+        limit=REPEATS_MAX,
+        options=STRICT,
+    )
+    ids = (split_marker(entry.key)[1] for entry in page.objects)
+    return next((upload_id for upload_id in ids if upload_id.endswith(unique)), None)
+
+
+def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
+    """Return the algorithm and the type of the checksum that the client wants, or None."""
+    name, kind = call.header("x-amz-checksum-algorithm"), call.header("x-amz-checksum-type")
+    if name is None:
+        if kind is not None:
+            raise invalid_request("x-amz-checksum-type needs x-amz-checksum-algorithm as well.")
+        return None
+    algorithm = read_algorithm(name)
+    if kind is None:
+        kind = "FULL_OBJECT" if algorithm == DEFAULT else "COMPOSITE"
+    for known in get_args(ChecksumType):
+        if kind == known and can_join(algorithm, known):
+            return algorithm, known
+    raise invalid_request(
+        f"The checksum type {kind} cannot be used with the algorithm {algorithm}."
+    )
