@@ -26,7 +26,7 @@ from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
-from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.reading import FeedReader
 from dynamo.features.feed.rules.listening import is_listened
 from dynamo.features.feed.service import Feed
 from dynamo.features.first_release.responder import FirstReleaseRequests
@@ -101,7 +101,9 @@ class Features:
         kernel.storage.records.hooks.append(feed.responder)
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
         _add_background(kernel, config, feed, self.acceptor)
-        self.mirrors, self.deliveries = _build_deliveries(kernel, config, self.changes)
+        self.mirrors, self.deliveries = _build_deliveries(
+            kernel, config, self.changes, self.encryption
+        )
         env.metrics.add_gauges(partial(delivery_readings, self.deliveries))
         self.problem_sources = (self.deliveries,)
         self.processes = OwnProcesses(kernel.cluster.view, kernel.cluster.identity, env.reactor)
@@ -142,9 +144,7 @@ class Features:
         from dynamo.node.s3_port import build_s3  # It takes long to load.
 
         kernel, config = self._kernel, self._preparation.config
-        return build_s3(
-            kernel, config, self.access.gate, kernel.coordinator.encryption, self.changes
-        )
+        return build_s3(kernel, config, self.access.gate, self.encryption, self.changes)
 
 
 def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Acceptor) -> None:
@@ -171,14 +171,14 @@ def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Accept
 
 
 def _build_deliveries(
-    kernel: Kernel, config: Config, feed: Feed
+    kernel: Kernel, config: Config, feed: FeedReader, encryption: Encryption
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
     events, coordinator = config.events, kernel.coordinator
     own_ports = partial(list_own_ports, config, kernel.cluster.view)
     http = HttpClients(kernel.env.reactor, own_ports, config.proxies)
     webhooks = Webhooks(events.webhooks, http, kernel.cluster.wall_ms)
-    mirrors = Mirrors(coordinator, coordinator.encryption, http, events.keep_seconds)
+    mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
     service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)
     kernel.replica.local.handlers.update(service.handlers())
     return mirrors, service

@@ -87,7 +87,7 @@ class DeliveryService:
         self.kinds = {each.kind: each for each in kinds}
         self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
         """The targets to which this member has sent, by kind and name."""
-        self._wall_ms, self._http = coordinator.writer.wall_ms, http
+        self._wall_ms, self._http = coordinator.wall_ms, http
         self._coordinator, self._view = coordinator, coordinator.view
         self._buckets = coordinator.buckets.buckets
         self._clock: IReactorTime = http.reactor

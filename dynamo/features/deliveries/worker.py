@@ -122,7 +122,7 @@ class DeliveryWorker:
     ) -> None:
         self.record, self.delivery = record, record.delivery
         self._context, self._sender, self._scheduler = context, sender, scheduler
-        self._clock, self._wall_ms = context.clock, record.coordinator.writer.wall_ms
+        self._clock, self._wall_ms = context.clock, record.coordinator.wall_ms
         self._progress = DeliveryProgress(position="", since_ms=self.delivery.created_ms)
         self._backlog = Backlog("", self.delivery.created_ms)
         self._unread_ms: int | None = None

@@ -14,6 +14,7 @@ from dynamo.features.mirrors.rules.last_copies import ROUGH_MS, OverwriteGuard
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
 from dynamo.features.mirrors.s3_client.listing import PAGE, Listed
 from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, WantedFile
+from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.versions import NULL
@@ -92,7 +93,8 @@ async def read_page(replicator: Replicator, after: str) -> PairedPage:
         there += more
         if len(there) > VERSIONS_MAX:
             break
-    here = await replicator.coordinator.list_versions(
+    here = await list_file_versions(
+        replicator.coordinator,
         replicator.bucket.name,
         prefix=prefix,
         delimiter="",

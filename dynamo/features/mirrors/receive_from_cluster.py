@@ -247,7 +247,7 @@ class OfferReceiver:
         unique = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
         upload_id = await self._end_uploads(offer, sparing=unique)
         if not upload_id:
-            upload_id = make_upload_id(coordinator.writer.wall_ms(), unique)
+            upload_id = make_upload_id(coordinator.wall_ms(), unique)
             begun = Upload(body=BufferedBody(b""), is_plain=True)
             await coordinator.put(name, marker(offer.key, upload_id), begun, options=STRICT)
         parts = await find_parts(coordinator, name, offer.key, upload_id)

@@ -124,7 +124,7 @@ async def prepare(
     """
 
     async def note(site: str) -> None:
-        now_ms = coordinator.writer.wall_ms()
+        now_ms = coordinator.wall_ms()
         edit = partial(note_site, destination=(remote, target.name), site=site, now_ms=now_ms)
         if edit((await coordinator.find_bucket(source.name)).properties):
             await coordinator.change_documents(source.name, edit)
@@ -181,7 +181,7 @@ class Replicator:
 
     async def make_guard(self, findings: AuditFindings) -> OverwriteGuard:
         """Return what decides whether a copy is replaced, apart from what `copy` adds."""
-        capabilities, now_ms = await self.find_capabilities(), self.coordinator.writer.wall_ms()
+        capabilities, now_ms = await self.find_capabilities(), self.coordinator.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
         # In a mixed cluster, labels do not name their senders.
         is_sure = has_tombstones and findings.foreign_after_ms is not None

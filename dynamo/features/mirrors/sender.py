@@ -281,13 +281,13 @@ class MirrorSender:
 
     def _begin_round(self) -> None:
         self._findings.cursor, self._is_clean, self._wants_round = "", True, False
-        self._hurried_ms = self.replicator.coordinator.writer.wall_ms()
+        self._hurried_ms = self.replicator.coordinator.wall_ms()
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
         """Look at the next page of both listings. Return the files that have to be sent."""
         await self._open()
         replicator, findings = self.replicator, self._findings
-        now_ms, self.audit_at = replicator.coordinator.writer.wall_ms(), inf
+        now_ms, self.audit_at = replicator.coordinator.wall_ms(), inf
         if self._wants_round:
             self._begin_round()
             self._awaited = inf

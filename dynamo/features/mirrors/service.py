@@ -136,5 +136,5 @@ class Mirrors:
             name=name,
             prefix=prefix,
             clock=self.http.reactor,
-            wall_ms=self.coordinator.writer.wall_ms,
+            wall_ms=self.coordinator.wall_ms,
         )

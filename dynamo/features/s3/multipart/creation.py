@@ -46,7 +46,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         notes=read_notes(store, call, bucket),
         key=default_key(bucket) if key is None else key,
     )
-    begun_ms = store.coordinator.buckets.wall_ms()
+    begun_ms = store.coordinator.wall_ms()
     attempt = read_attempt(call.request)
     unique = store.new_id() if attempt is None else attempt.write.hex()
     upload_id = make_upload_id(begun_ms, unique)

@@ -12,7 +12,7 @@ from operator import add, sub
 from typing import NamedTuple
 
 from dynamo.errors import Corrupt
-from dynamo.features.deliveries.rules.deliveries import PROGRESS_MARK
+from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
 from dynamo.kernel.model.formats.versions import VERSION_MARK
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
