@@ -92,7 +92,7 @@ def test_an_upload_ends_although_its_client_leaves(
     async def put(self: Coordinator, bucket: str, key: str, *args: Any, **more: Any) -> WriteResult:
         written = await store(self, bucket, key, *args, **more)
         if key == "left":
-            await deferLater(self.reader.clock, 2 * PATIENCE_S)  # type: ignore[arg-type]
+            await deferLater(self.clock, 2 * PATIENCE_S)  # type: ignore[arg-type]
         return written
 
     with monkeypatch.context() as slow:
