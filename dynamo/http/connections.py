@@ -18,7 +18,7 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.runtime.byte_source import PIECE_BYTES
+from dynamo.runtime.byte_source import LARGE_READ
 
 CONNECTIONS = 10_000
 GUESTS_MAX = 64
@@ -221,7 +221,7 @@ class Connections:
             channel = self._stalled.popleft()
             since = channel.stalled_since(slow) if channel in self.open else None
             if since is not None and since <= latest:
-                freed += channel.counted + (PIECE_BYTES if channel.is_busy else 0)
+                freed += channel.counted + (LARGE_READ if channel.is_busy else 0)
                 broken += 1
                 channel.give_up()
         self.broken_off += broken

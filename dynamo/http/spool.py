@@ -22,12 +22,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded
-from dynamo.runtime.byte_source import PIECE_BYTES
+from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.worker_threads import Run
 
 T = TypeVar("T")
 
-SLOT_BYTES = PIECE_BYTES
+SLOT_BYTES = LARGE_READ
 """Bytes that one upload can have in the file."""
 
 SLOTS_MAX = 1024

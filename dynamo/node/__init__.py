@@ -19,6 +19,7 @@ from dynamo.config import Config
 from dynamo.config.first_start import Preparation, prepare
 from dynamo.config.verbatim import note_verbatim
 from dynamo.features.multicore.other_parts import is_missed_by_others
+from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import LocalDisk, OpenDisk
@@ -59,6 +60,7 @@ def makeNode(
         open_disk=open_disk,
         in_thread=aside,
         open_files=open_files,
+        spool=Spool(preparation.config.node.data_dir, aside, os.urandom),
     )
     return Node(preparation, env)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-PIECE_BYTES = 1024 * 1024
+LARGE_READ = 1024 * 1024
 """Bytes that the store reads of a large body at once, and that a request at work may thus hold."""
 
 

@@ -6,10 +6,12 @@ import errno
 import hashlib
 import os
 from pathlib import Path
+from random import Random
 
 import pytest
 from twisted.internet.defer import Deferred
 
+from dynamo.config import build
 from dynamo.http.channel import STREAM_BYTES
 from dynamo.http.errors import Answer
 from dynamo.http.request import Request
@@ -17,6 +19,8 @@ from dynamo.http.site import ApiRoutes, site
 from dynamo.http.spool import Spool
 from dynamo.kernel.coordinator.bodies.downloads import PIECE_BYTES
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.node import makeNode
+from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import PAUSE_S, WATCHED_MIN, MemoryBudget
 from dynamo.runtime.worker_threads import run_here
 from tests.support.cluster import TestCluster, body_of
@@ -150,6 +154,14 @@ def test_bytes_that_the_disk_has_changed_are_not_stored(
     assert [each.status for client in uploads.clients for each in client.responses()] == [
         503
     ] * MANY
+
+
+def test_a_real_node_has_a_spool_with_room_for_a_chunk(tmp_path: Path) -> None:
+    listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
+    config = build({"listen": listen, "node": {"data_dir": str(tmp_path)}})
+    node = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float)
+    assert node._env.spool is not None
+    assert CHUNK_BYTES == LARGE_READ
 
 
 @pytest.mark.parametrize("chunks", [1, 3])

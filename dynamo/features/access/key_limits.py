@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dynamo.errors import Overloaded
 from dynamo.http.request import Request
-from dynamo.runtime.byte_source import PIECE_BYTES
+from dynamo.runtime.byte_source import LARGE_READ
 
 
 def admit(request: Request, key_id: str, share: float) -> None:
@@ -21,5 +21,5 @@ def admit(request: Request, key_id: str, share: float) -> None:
     if memory.used <= most:
         return  # One key cannot have more than all together.
     held = connections.of_key(key_id)
-    if sum(channel.counted + PIECE_BYTES * channel.is_busy for channel in held) > most:
+    if sum(channel.counted + LARGE_READ * channel.is_busy for channel in held) > most:
         raise Overloaded("part of the memory for one access key")
