@@ -134,30 +134,6 @@ class SettingsFull(CallersFault):
         )
 
 
-class BucketFull(CallersFault):
-    """A file that would make a bucket larger than its `max_bytes`."""
-
-    code = "bucket_full"
-    http_status = 507
-
-    def __init__(self, bucket: str, max_bytes: int) -> None:
-        super().__init__(
-            f"The bucket {bucket!r} may have {max_bytes} bytes, and would have more with this file."
-        )
-
-
-class BucketLocked(CallersFault):
-    code = "bucket_locked"
-    http_status = 409
-
-    def __init__(self, bucket: str) -> None:
-        super().__init__(
-            f"Files in the bucket {bucket!r} may be locked. Delete all their versions through S3 "
-            "first, as far as their locks allow it."
-        )
-        self.bucket = bucket
-
-
 class FileExists(CallersFault):
     code = "file_exists"
     http_status = 409

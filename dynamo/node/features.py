@@ -38,8 +38,8 @@ from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.tombstones import CopiedDeletes
 from dynamo.features.multicore.processes import OwnProcesses
-from dynamo.features.object_lock.buckets import BucketLocks
-from dynamo.features.quotas.service import Quotas
+from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
+from dynamo.features.quotas.service import BucketFull, Quotas
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.secrets.sealing_keys import SealingKeys
 from dynamo.features.versioning.api import VersionsApi
@@ -55,6 +55,10 @@ from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.node.messages import PEER_MESSAGES
+from dynamo.rest.openapi_document import BUCKET_DELETES, FILE_WRITES, MoreErrors
+
+MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
+"""The errors that features raise in the routes of the REST API, for `/openapi.json`."""
 
 
 def build_seams(config: Config, env: Environment) -> Seams:

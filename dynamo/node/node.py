@@ -25,7 +25,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.files import remedy
 from dynamo.log import make_logger
 from dynamo.node.client_ports import ClientPorts, client_certificate, client_sites
-from dynamo.node.features import Features, build_seams
+from dynamo.node.features import MORE_ERRORS, Features, build_seams
 from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.ops import Ops
 from dynamo.ops.problems.rules.snapshot import CertificateUse
@@ -112,7 +112,7 @@ class Node(Service):
             *features.routes(),
             *self._ops.routes(),
         )
-        apis = (*apps, OpenApi(apps, env.in_thread, features.access.security).app)
+        apis = (*apps, OpenApi(apps, env.in_thread, features.access.security, MORE_ERRORS).app)
         s3 = None if self.config.listen.s3 is None else features.s3()
         observers = env.metrics.request_answered, kernel.replica.admission.request_waited
         sites = client_sites(self.config, kernel.limits, observers, features.access.gate, apis, s3)

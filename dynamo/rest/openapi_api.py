@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import attrs
 import msgspec
 from blake3 import blake3
 from klein import Klein
@@ -15,26 +16,26 @@ from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import evaluate
-from dynamo.rest.openapi_document import Security, build_document
+from dynamo.rest.openapi_document import MoreErrors, Security, build_document
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.runtime.worker_threads import Run
 
 
+@attrs.define(eq=False)
 class OpenApi:
-    """The route `/openapi.json`, which describes `apps` and itself.
+    """The route `/openapi.json`, which describes `apps` and itself."""
 
-    `in_thread` runs a long computation outside the reactor's thread. The document is built there,
-    when the first client asks for it. Without `security` it names no credentials.
-    """
+    apps: Sequence[Klein]
+
+    in_thread: Run
+    """Builds the document outside the reactor's thread, when the first client asks for it."""
+
+    security: Security | None = None
+    more_errors: MoreErrors = attrs.field(factory=dict)
+    _building: DeferredLock = attrs.field(factory=DeferredLock, init=False)
+    _built: tuple[str, bytes] | None = attrs.field(default=None, init=False)
 
     app = ApiRoutes()
-
-    def __init__(
-        self, apps: Sequence[Klein], in_thread: Run, security: Security | None = None
-    ) -> None:
-        self._apps, self._in_thread, self._security = apps, in_thread, security
-        self._building = DeferredLock()
-        self._built: tuple[str, bytes] | None = None
 
     @app.route("/openapi.json", methods=["GET"])
     @describe(
@@ -50,7 +51,7 @@ class OpenApi:
         """Get this description of the API."""
         async with self._building:
             if self._built is None:
-                self._built = await self._in_thread(self._build)
+                self._built = await self.in_thread(self._build)
         etag, body = self._built
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
         if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) != "serve":
@@ -59,5 +60,6 @@ class OpenApi:
 
     def _build(self) -> tuple[str, bytes]:
         """Return the ETag and the bytes of the document."""
-        body = msgspec.json.encode(build_document([*self._apps, OpenApi.app], self._security))
+        document = build_document([*self.apps, OpenApi.app], self.security, self.more_errors)
+        body = msgspec.json.encode(document)
         return f'"{blake3(body).hexdigest(16)}"', body

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Protocol
 
@@ -50,6 +50,11 @@ TAGS: dict[Tag, str] = {
     "Node": "Health, metrics and background work of the node that answers.",
 }
 
+FILE_WRITES = ("create_file", "update_file", "put_object")
+BUCKET_DELETES = ("remove_bucket", "delete_bucket")
+MoreErrors = Mapping[type[DynamoError], Sequence[str]]
+"""Errors that features raise in the routes of others, each with the names of the handlers."""
+
 _OF_ALL = {
     400: "The request is not valid. `detail` says why.",
     403: "The credential is missing or wrong, or does not allow this.",
@@ -89,12 +94,15 @@ class Security(Protocol):
         """Return the credentials of which a route needs one. An empty entry stands for none."""
 
 
-def build_document(apps: Iterable[Klein], security: Security | None) -> dict[str, Any]:
+def build_document(
+    apps: Iterable[Klein], security: Security | None, more_errors: MoreErrors
+) -> dict[str, Any]:
     """Return the OpenAPI document with all routes of these apps."""
     builder, paths = _Builder(security), dict[str, dict[str, Any]]()
     for app in apps:
         for rule in _in_order(app):
-            operations = builder.operations(rule, app.endpoints[rule.endpoint])
+            more = [error for error, names in more_errors.items() if rule.endpoint in names]
+            operations = builder.operations(rule, app.endpoints[rule.endpoint], more)
             paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {}).update(operations)
     return {
         "openapi": "3.1.0",
@@ -129,9 +137,12 @@ class _Builder:
         self.schemas = Schemas()
         self.shared: dict[str, dict[str, Any]] = {}
 
-    def operations(self, rule: Rule, handler: Callable[..., Any]) -> Iterator[tuple[str, Any]]:
+    def operations(
+        self, rule: Rule, handler: Callable[..., Any], more_errors: Sequence[type[DynamoError]]
+    ) -> Iterator[tuple[str, Any]]:
         """Yield each method of a rule with its operation. Only the first has the plain name."""
         route = description_of(handler)
+        route = attrs.evolve(route, errors=(*route.errors, *more_errors))
         summary, _, more = for_clients(handler.__doc__).partition("\n\n")
         methods = sorted(set(rule.methods or ()) - (set() if route.has_head else {"HEAD"}))
         for method in methods:

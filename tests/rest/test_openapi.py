@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from dynamo.http.openapi.operation import UNDESCRIBED, description_of
+from dynamo.rest.openapi_document import BUCKET_DELETES, FILE_WRITES
 from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT
 from tests.support.routes import find_apis
@@ -66,6 +67,12 @@ def test_no_two_structs_have_the_same_name(document: Any) -> None:
 def test_fields_have_their_docstrings(document: Any) -> None:
     field = document["components"]["schemas"]["FilePage"]["properties"]["next"]
     assert field["description"] == "The `start_after` for the next page, null on the last one."
+
+
+def test_errors_of_features_stand_at_the_routes_in_which_they_occur(document: Any) -> None:
+    for code, names in ("bucket_full", FILE_WRITES), ("bucket_locked", BUCKET_DELETES):
+        told = [each for each in operations(document).values() if code in json.dumps(each)]
+        assert {each["operationId"] for each in told} >= set(names)
 
 
 def test_only_an_open_node_says_that_credentials_are_optional(document: Any) -> None:

@@ -146,7 +146,7 @@ class Handler(BaseHTTPRequestHandler):
                 return {"nodes": nodes, "load": load, "can_add": True}
             case ["openapi.json"]:
                 return build_document(
-                    (api.app for api in find_apis()), CredentialSchemes(is_open=False)
+                    (api.app for api in find_apis()), CredentialSchemes(is_open=False), {}
                 )
             case ["healthz"]:
                 return {"status": "up", "node": cluster.me}

@@ -79,7 +79,7 @@ class Gate:
     @property
     def table(self) -> AccessTable:
         """The keys and rights that this node knows."""
-        return self.buckets.access
+        return self.credentials.keys.table
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         need = request.description.needs

@@ -77,6 +77,9 @@ class AccessKeys:
     random_bytes: Callable[[int], bytes]
     """Returns random bytes of the operating system. Those of a simulation could be guessed."""
 
+    table: AccessTable = attrs.field(factory=AccessTable, init=False)
+    """The keys and rights that this node knows."""
+
     _sealing: SealingKeys = attrs.field(init=False)
     _secrets: dict[bytes, str] = attrs.field(factory=dict)
     """The decrypted secrets, by their encrypted form."""
@@ -87,11 +90,7 @@ class AccessKeys:
 
     def __attrs_post_init__(self) -> None:
         self._sealing = SealingKeys(self.buckets, self.cluster_secrets, self.random_bytes)
-
-    @property
-    def table(self) -> AccessTable:
-        """The keys and rights that this node knows."""
-        return self.buckets.buckets.access
+        self.buckets.buckets.watch_entries(self.table.update)
 
     async def make(
         self, name: str, expires_ms: int | None, *, create_buckets: bool, email: str = ""

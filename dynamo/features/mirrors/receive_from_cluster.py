@@ -12,7 +12,7 @@ from hashlib import blake2b
 import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import BucketFull, DynamoError, NotReady
+from dynamo.errors import DynamoError, NotReady
 from dynamo.features.access.rights import RequestAccess
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
 from dynamo.features.mirrors.rules.configuration import mirrors_of
@@ -34,7 +34,7 @@ from dynamo.features.object_lock.rules import (
     retention_of,
     why_locked,
 )
-from dynamo.features.quotas.service import excess
+from dynamo.features.quotas.service import BucketFull, excess
 from dynamo.features.s3.multipart.stored_parts import find_parts, gather, join_chunks, remove_upload
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED

@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
-from dynamo.errors import BucketLocked
+from dynamo.errors import CallersFault
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import can_lock
+
+
+class BucketLocked(CallersFault):
+    code = "bucket_locked"
+    http_status = 409
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(
+            f"Files in the bucket {bucket!r} may be locked. Delete all their versions through S3 "
+            "first, as far as their locks allow it."
+        )
+        self.bucket = bucket
 
 
 class BucketLocks:

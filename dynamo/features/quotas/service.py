@@ -7,12 +7,24 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.errors import BucketFull
+from dynamo.errors import CallersFault
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.coordinator.seams import FileReader
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import keeps_versions
+
+
+class BucketFull(CallersFault):
+    """A file that would make a bucket larger than its `max_bytes`."""
+
+    code = "bucket_full"
+    http_status = 507
+
+    def __init__(self, bucket: str, max_bytes: int) -> None:
+        super().__init__(
+            f"The bucket {bucket!r} may have {max_bytes} bytes, and would have more with this file."
+        )
 
 
 @attrs.frozen

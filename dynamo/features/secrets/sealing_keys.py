@@ -1,9 +1,8 @@
 """The random keys of the cluster, under which all members encrypt secrets.
 
 A cluster needs only one of them. If two nodes make one at the same moment, both stay, because
-something may be encrypted under either. They are entries of the table of buckets
-(`dynamo.features.access.rules.entries`), so every member has them. `dynamo.features.secrets.rules`
-explains how they are stored.
+something may be encrypted under either. They are entries of the table of buckets, so every member
+has them. `dynamo.features.secrets.rules` explains how they are stored.
 """
 
 from __future__ import annotations
@@ -14,11 +13,15 @@ from contextlib import suppress
 import attrs
 
 from dynamo.errors import BucketExists, NotReady
-from dynamo.features.access.rules.entries import SEALING
 from dynamo.features.secrets.rules import NONCE_BYTES, SEALING_KEY_BYTES, unwrap, wrap
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.bucket import ENTRY_MARK, Bucket, BucketProperties
 from dynamo.log import make_logger
+
+SEALING = ENTRY_MARK + "sealing"
+"""Begins the names of sealing keys. Each has an entry of its own, so if two nodes make one at the
+same time, both are kept. Earlier releases know only one key, which has just this name. So the first
+key is stored under this name too."""
 
 ID_BYTES = 8
 """Length of the random id in the name of a key's entry."""
@@ -40,9 +43,15 @@ class SealingKeys:
     _known: dict[bytes, bytes] = attrs.field(factory=dict)
     """The keys as they are used, by the form in which they are stored."""
 
-    @property
-    def _stored(self) -> dict[str, bytes]:
-        return self.buckets.buckets.access.sealing
+    _stored: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    """The keys as they are stored, by the names of their entries."""
+
+    def __attrs_post_init__(self) -> None:
+        self.buckets.buckets.watch_entries(self._note_entry)
+
+    def _note_entry(self, entry: Bucket) -> None:
+        if entry.name.startswith(SEALING):
+            self._stored[entry.name] = entry.properties.entry
 
     async def make(self) -> bytes:
         """Return the key to encrypt with. If the cluster has none yet, make it.

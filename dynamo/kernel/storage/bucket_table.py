@@ -14,7 +14,6 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt
-from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, describe_name
 from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, after_prefix
@@ -65,9 +64,6 @@ class BucketTable:
     sizes: Counter[bytes] = attrs.field(factory=Counter)
     """The memory that each bucket takes with its rights, by bucket id. It also has the rights in
     deleted buckets."""
-
-    access: AccessTable = attrs.field(factory=AccessTable)
-    """The access keys and rights, which are entries of this table too."""
 
     default_copies: int = 0
     """The number of copies in buckets that ask for none."""
@@ -144,7 +140,6 @@ class BucketTable:
                 changed(state)
 
     def _entry_changed(self, state: Bucket) -> None:
-        self.access.update(state)
         for changed in self._entry_watchers:
             changed(state)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import msgspec
 
-from dynamo.errors import BucketExists, BucketLocked, NoSuchBucket, Replaced, TooManyBuckets
+from dynamo.errors import BucketExists, NoSuchBucket, Replaced, TooManyBuckets
 from dynamo.http.errors import Answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import AuditNote, Request
@@ -57,7 +57,7 @@ class BucketForms:
         headers=RETRY,
         body=either_form(_BucketForm),
         answers={200: Success},
-        errors=(NoSuchBucket, BucketLocked, Replaced),
+        errors=(NoSuchBucket, Replaced),
     )
     async def remove_bucket(self, request: Request) -> Answer:
         """Delete a bucket with all its files."""

@@ -9,14 +9,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.errors import (
-    BucketFull,
-    FileExists,
-    NoSuchBucket,
-    NoSuchFile,
-    Replaced,
-    TooManyVersions,
-)
+from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, Replaced, TooManyVersions
 from dynamo.http.errors import Answer
 from dynamo.http.openapi.operation import describe
 from dynamo.http.request import AuditNote, Request
@@ -102,7 +95,7 @@ class FileForms:
         headers=RETRY,
         body={MULTIPART: _CreateForm},
         answers={200: _Written},
-        errors=(FileExists, *_WRITE_ERRORS, BucketFull),
+        errors=(FileExists, *_WRITE_ERRORS),
     )
     async def create_file(self, request: Request) -> Answer:
         """Store a file that does not exist yet."""
@@ -115,7 +108,7 @@ class FileForms:
         headers=RETRY,
         body={MULTIPART: _UpdateForm},
         answers={200: _Written},
-        errors=(*_WRITE_ERRORS, NoSuchFile, BucketFull),
+        errors=(*_WRITE_ERRORS, NoSuchFile),
     )
     async def update_file(self, request: Request) -> Answer:
         """Replace a file that exists."""

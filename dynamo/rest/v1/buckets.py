@@ -9,15 +9,7 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import (
-    BadRequest,
-    BucketExists,
-    BucketLocked,
-    Replaced,
-    SettingsFull,
-    TooManyBuckets,
-)
-from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
 from dynamo.http.browser_guard import require_json
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.openapi.operation import Returned, describe
@@ -27,6 +19,7 @@ from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import decode_body
@@ -67,14 +60,13 @@ class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
     def apply_to(self, present: BucketProperties) -> BucketProperties:
         """Return the properties with these changes. Raise `BadRequest` if they conflict."""
         named = {k: v for k, v in msgspec.structs.asdict(self).items() if v is not UNSET}
-        has_versions = bool(versioning_of(present))
-        if has_versions and self.conflicts == "siblings":
+        if has_versions(present) and self.conflicts == "siblings":
             raise BadRequest(
                 "bad_properties",
                 "The bucket keeps all versions of a file, so it can have no siblings.",
             )
         if self.conflicts is None:
-            named["conflicts"] = "latest" if has_versions else "siblings"
+            named["conflicts"] = "latest" if has_versions(present) else "siblings"
         wanted = msgspec.structs.replace(present, **named)
         for name, size in (("r", wanted.r), ("w", wanted.w)):
             if isinstance(size, int) and wanted.n is not None and size > wanted.n:
@@ -188,7 +180,7 @@ class BucketsApi:
         needs="DeleteBucket",
         headers=RETRY,
         answers={204: Returned(None, "The bucket is gone.", COORDINATOR)},
-        errors=(BucketLocked, Replaced),
+        errors=(Replaced,),
     )
     async def delete_bucket(self, request: Request, bucket: str) -> Answer:
         """Delete a bucket with all its files."""

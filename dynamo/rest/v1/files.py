@@ -7,14 +7,7 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
-from dynamo.errors import (
-    BucketFull,
-    NoSuchFile,
-    NoSuchVersion,
-    PreconditionFailed,
-    Replaced,
-    TooManyVersions,
-)
+from dynamo.errors import NoSuchFile, NoSuchVersion, PreconditionFailed, Replaced, TooManyVersions
 from dynamo.http.errors import Answer, answer_error, json_answer
 from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
@@ -120,7 +113,7 @@ class FilesApi:
         headers={**CONTEXT_HEADERS, **RETRY, **FILE_HEADERS},
         body={UNTYPED: Binary},
         answers={200: Returned(_StoredFile, headers={**VERSION_TAG, **NODES})},
-        errors=(NoSuchFile, *_WRITE_ERRORS, BucketFull),
+        errors=(NoSuchFile, *_WRITE_ERRORS),
     )
     async def put_object(self, request: Request, bucket: str, key: str) -> Answer:
         """Store a file.

@@ -99,7 +99,7 @@ def test_the_first_key_is_shown_though_the_first_try_to_make_it_failed(is_named:
     with hearing_lines("This is the first access key") as lines:
         for name in ("n1", "n2"):
             cluster.start(name, "n1", access="keys")
-        tables = [node.buckets.access for node in cluster.up]
+        tables = [node.access_setup.keys.table for node in cluster.up]
 
         def is_half_made() -> bool:
             return any(t.first_key for t in tables) if is_named else all(t.keys for t in tables)
@@ -112,7 +112,7 @@ def test_the_first_key_is_shown_though_the_first_try_to_make_it_failed(is_named:
         cluster.link("n1", "n2").deaf = False
         cluster.heal()
         cluster.pass_time(LATER_S)
-    first = cluster.nodes["n1"].buckets.access.first_key
+    first = cluster.nodes["n1"].access_setup.keys.table.first_key
     assert [first in line for line in lines] == [True]
 
 

@@ -8,10 +8,9 @@ import pytest
 
 from dynamo.errors import NotReady
 from dynamo.features.access.keys import AccessKeys
-from dynamo.features.access.rules.entries import SEALING
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption
 from dynamo.features.secrets.rules import unseal, unwrap
-from dynamo.features.secrets.sealing_keys import SealingKeys
+from dynamo.features.secrets.sealing_keys import SEALING, SealingKeys
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import make_draft
 from tests.support.cluster import TestCluster

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dynamo.errors import BucketFull
+from dynamo.features.quotas.service import BucketFull
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S, BucketTotal
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketSizes, BucketSizesReply

@@ -210,7 +210,9 @@ def test_access_keys_have_their_rights_in_a_bucket_that_is_there_again() -> None
     meet(cluster)
     for node in cluster.nodes.values():
         place = node.buckets.get("b").bucket_id
-        assert node.buckets.access.rights(place) == [Right(place, "DKEY", "write", "kept/")]
+        assert node.access_setup.keys.table.rights(place) == [
+            Right(place, "DKEY", "write", "kept/")
+        ]
 
 
 @HINTS_FIRST

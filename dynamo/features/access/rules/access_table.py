@@ -10,7 +10,6 @@ import msgspec
 
 from dynamo.features.access.rules.entries import (
     FIRST,
-    SEALING,
     Right,
     RightName,
     StoredKey,
@@ -48,9 +47,6 @@ class AccessTable:
     first_key: str = ""
     """Id of the first key of the cluster, which owns every bucket without an owner."""
 
-    sealing: dict[str, bytes] = attrs.field(factory=dict)
-    """The sealing keys as they are stored, by the names of their entries."""
-
     _rights: dict[tuple[bytes, str], frozenset[Right]] = attrs.field(factory=dict)
     """The rights that exist, by bucket id and key id."""
 
@@ -61,9 +57,6 @@ class AccessTable:
         """
         if entry.name == FIRST:
             self.first_key = entry.properties.entry.decode("ascii", "replace")
-            return
-        if entry.name.startswith(SEALING):
-            self.sealing[entry.name] = entry.properties.entry
             return
         key_id = key_id_of(entry.name)
         if key_id is not None:

@@ -6,7 +6,6 @@ that are up know it. Deleting an entry wins over everything older, so a revoked 
 
     \\0key/ID                            an access key
     \\0right/BUCKET_ID/ID/RIGHT/PREFIX   a right of a key in a bucket
-    \\0sealing/ID                        a key that encrypts the secrets of access keys
     \\0admin                             the digest of the admin token
     \\0first                             the id of the first key, which owns buckets without owner
 
@@ -27,11 +26,6 @@ RightName = Literal["read", "write", "owner"]
 to change the bucket's properties and rights, and to delete the bucket."""
 
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
-
-SEALING = ENTRY_MARK + "sealing"
-"""Begins the names of sealing keys. Each has an entry of its own, so if two nodes make one at the
-same time, both are kept. Earlier releases know only one key, which has just this name. So the first
-key is stored under this name too."""
 
 FIRST = ENTRY_MARK + "first"
 _KEY = ENTRY_MARK + "key/"
