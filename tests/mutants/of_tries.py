@@ -14,7 +14,7 @@ from tests.features.lifecycle import test_lifecycle as lifecycle
 from tests.features.versioning import test_file_versions as versions
 from tests.kernel.coordinator import test_client_retries as retries
 from tests.kernel.model import test_join as joins
-from tests.kernel.peers import test_verified_chunks as chunks
+from tests.kernel.replica import test_verified_chunks as chunks
 from tests.mutants.patch import Edit, Mutant
 from tests.sim import test_promises as stories
 from tests.sim import test_wrong_clocks as clocks

@@ -19,8 +19,7 @@ as `n1~1~2` and then `n1~1~3` (`dynamo.kernel.model.actors`). A new epoch starts
 
 Purging a tombstone needs no new epoch, because all nodes forget it
 (`dynamo.kernel.replica.tombstone_responder`). Instead a minimum is stored. The counters and stamps
-of
-all later writes lie above it.
+of all later writes lie above it.
 """
 
 from __future__ import annotations
