@@ -33,7 +33,6 @@ from dynamo.errors import (
     PeerRefused,
     StorageFault,
 )
-from dynamo.kernel.background.outcomes import all_outcomes, all_results
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record
@@ -48,6 +47,7 @@ from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_outcomes, all_results
 
 LEAVES_AT_ONCE = 16
 """Leaves whose keys are listed at once, at first. The number is adjusted to the keys found."""

@@ -17,7 +17,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
-from dynamo.kernel.background.outcomes import all_outcomes
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
@@ -26,6 +25,7 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_outcomes
 
 RETRY_S = 5.0
 """Seconds until a pass that failed begins again."""

@@ -25,12 +25,12 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, PeerBroke
 from dynamo.kernel.background.moved_state import StateSources
-from dynamo.kernel.background.outcomes import all_results
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.replica.new_owners import NewOwners
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_results
 
 BATCH = 256
 """Partitions in one request."""

@@ -27,7 +27,6 @@ from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, StorageFault
-from dynamo.kernel.background.outcomes import all_results
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, copies_repaired
@@ -42,6 +41,7 @@ from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_results
 
 BATCH = 16
 WAITING_MAX = 10_000

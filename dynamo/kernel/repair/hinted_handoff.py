@@ -26,7 +26,6 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
-from dynamo.kernel.background.outcomes import all_results
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Tell, hints_delivered
 from dynamo.kernel.interfaces import ClusterView, Replica
@@ -47,6 +46,7 @@ from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_results
 
 BATCH = 64
 BATCH_BYTES = 8 * 1024 * 1024

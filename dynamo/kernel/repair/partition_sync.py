@@ -14,7 +14,6 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredSemaphore
 
 from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, PeerRefused
-from dynamo.kernel.background.outcomes import all_outcomes
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.barriers import WorkInFlight
@@ -23,6 +22,7 @@ from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_outcomes
 
 LEAVES_AT_ONCE = 16
 KEYS_AT_ONCE = 64

@@ -29,7 +29,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, DynamoError, NotReady, PeerBroke
-from dynamo.kernel.background.outcomes import all_results
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
@@ -49,6 +48,7 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import PurgeCandidate
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_results
 
 BATCH = 128
 """Tombstones in one request. Every member looks them all up between two of its commits."""
