@@ -1,33 +1,47 @@
-"""Waiting for several calls at once in a background task."""
+"""Waits for several Deferreds or coroutines at once, and leaves none of them running."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Coroutine, Iterable
+from itertools import islice
 from typing import Any, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredList
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, ensureDeferred
 
 T = TypeVar("T")
 
 
-async def all_results(calls: Sequence[Deferred[T]]) -> list[T]:
-    """Wait until all calls have ended. Return their results, or raise the first error in order."""
-    outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
+async def all_results(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> list[T]:
+    """Wait until all work has ended. Return the results, or raise the first error in order."""
+    outcomes = await _outcomes(work)
     for ok, result in outcomes:
         if not ok:
             result.raiseException()
     return [result for _, result in outcomes]
 
 
-async def all_outcomes(calls: Sequence[Deferred[Any]]) -> list[tuple[bool, Any]]:
-    """Wait until all calls have ended. Return True and the result of each, or False and its
-    `Failure`.
+async def results_in_batches(work: Iterable[Coroutine[Any, Any, T]], at_once: int = 64) -> list[T]:
+    """Do what `all_results` does for `at_once` coroutines at a time. An error ends the work."""
+    waiting, results = iter(work), []
+    while batch := list(islice(waiting, at_once)):
+        results += await all_results(batch)
+    return results
+
+
+async def all_outcomes(
+    work: Iterable[Deferred[Any] | Coroutine[Any, Any, Any]],
+) -> list[tuple[bool, Any]]:
+    """Wait until all work has ended. Return True and each result, or False and its `Failure`.
 
     Raise `CancelledError` if a call was cancelled, because then the node stops. `DeferredList`
     alone would return, and the task would go on.
     """
-    outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
+    outcomes = await _outcomes(work)
     for ok, result in outcomes:
         if not ok and result.check(CancelledError):
             result.raiseException()
     return outcomes
+
+
+def _outcomes(work: Iterable[Any]) -> Deferred[list[tuple[bool, Any]]]:
+    return DeferredList([ensureDeferred(each) for each in work], consumeErrors=True)

@@ -97,8 +97,7 @@ class Acceptor:
 
     async def _accept(self, proposal: Proposal) -> PeerReply:
         place, in_flight = (proposal.bucket_id, proposal.key), self.records.in_flight
-        since = in_flight.enter()
-        try:
+        with in_flight.work():
             async with self._turns.of(place):
                 await self._get_ready(place, proposal.ballot)
                 if proposal.ballot < self.promises.of(place):
@@ -106,8 +105,6 @@ class Acceptor:
                 self.promises.promise(place, proposal.ballot)
                 later = await self.store(proposal)
                 return Outbid(later) if later else Accepted()
-        finally:
-            in_flight.leave(since)
 
     async def _get_ready(self, place: tuple[bytes, bytes], ballot: int) -> None:
         """Do all that a vote has to wait for. Raises `NotReady` if this node must not vote."""

@@ -83,15 +83,12 @@ class ProposalTakeOver:
         owns."""
         in_flight, after = self.acceptor.records.in_flight, b""
         while True:
-            since = in_flight.enter()
-            try:
+            with in_flight.work():
                 reply = _proposals(
                     name, await self.view.replica(name).call(TakeOver(ballot, after))
                 )
                 for proposal in filter(self._is_owned, reply.proposals):
                     await self._store(proposal)
-            finally:
-                in_flight.leave(since)
             if reply.last <= after:
                 return
             after = reply.last

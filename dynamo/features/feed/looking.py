@@ -65,8 +65,7 @@ class Looker:
         findings: dict[bytes, FileFinding] = {}
         slow: dict[bytes, Deferred[FileFinding | None]] = {}
         in_flight = coordinator.replicas.in_flight
-        since = in_flight.enter()
-        try:
+        with in_flight.work() as since:
             for file, copies in (await self._fetch_copies(owners)).items():
                 found = self._find_in_copies(file, copies, owners[file], quorum.keeps_latest)
                 if found is not None:
@@ -77,8 +76,6 @@ class Looker:
             for file, read in slow.items():
                 if (found := await read) is not None:
                     findings[file] = found
-        finally:
-            in_flight.leave(since)
         return findings
 
     async def _fetch_copies(

@@ -20,7 +20,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -141,14 +140,12 @@ class Cleanup(Task):
         if not self._work and not self._find():
             return False
         work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
-        since = self.context.in_flight.enter()
-        try:
-            more = await self._stretch(work)
-        except (PeerFault, NotReady, CleanupStopped) as error:
-            self._hold(str(error))
-            return False
-        finally:
-            self.context.in_flight.leave(since)
+        with self.context.in_flight.work():
+            try:
+                more = await self._stretch(work)
+            except (PeerFault, NotReady, CleanupStopped) as error:
+                self._hold(str(error))
+                return False
         if not more:
             self._work.popleft()
         if not self._work and self._left:
@@ -260,7 +257,7 @@ class Cleanup(Task):
             self._verified += len(some)
             asked = (confirm_chunks(view, view.replica(name), place, some) for name in owners)
             try:
-                await all_results([Deferred.fromCoroutine(each) for each in asked])
+                await all_results(asked)
             except (StorageFault, PeerRefused) as error:
                 log.debug("A record stays, because its chunks are in doubt: {why}", why=error)
                 return False
@@ -316,7 +313,7 @@ class Cleanup(Task):
             assert mark is not None
             behind = [o for o, held in zip(owners, told, strict=True) if held.get(place) != mark]
             if behind:
-                calls.append(self.context.slots.run(self._showing, entry, behind))
+                calls.append(self.context.slots.run(self._hand_over, entry, behind))
             else:
                 shown.append((entry.bucket_id, entry.key, mark))
         outcomes = await all_outcomes(calls)
@@ -330,9 +327,6 @@ class Cleanup(Task):
                     "A record without a place in the ring stays for now: {why}", why=result.value
                 )
         return shown
-
-    def _showing(self, entry: IndexEntry, behind: Sequence[str]) -> Deferred[Shown | None]:
-        return Deferred.fromCoroutine(self._hand_over(entry, behind))
 
     async def _hand_over(self, entry: IndexEntry, behind: Sequence[str]) -> Shown | None:
         """Send a record to owners that lack it. Return None if one of them still lacks it."""

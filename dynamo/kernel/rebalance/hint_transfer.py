@@ -78,7 +78,8 @@ class HintTransfer:
                 return False
         found = self._next()
         if found:
-            await self._pass_on(coming, found)
+            with self.context.in_flight.work():
+                await self._pass_batch(coming, found)
             return True
         if self._failed:
             self._not_before = self.clock.seconds() + RETRY_S
@@ -118,13 +119,6 @@ class HintTransfer:
                 if found:
                     return found
         return []
-
-    async def _pass_on(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
-        since = self.context.in_flight.enter()
-        try:
-            await self._pass_batch(coming, found)
-        finally:
-            self.context.in_flight.leave(since)
 
     async def _pass_batch(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
         records, calls, hints, size = self.context.keeper.records, [], [], 0

@@ -307,23 +307,21 @@ class PartitionPuller:
         """Pull a piece of one partition, and queue it again if there is more."""
         if not self.context.view.is_healthy(pull.peer):
             return
-        since = self.context.in_flight.enter()
-        try:
-            done = await pull.step(self.clock.seconds())
-            self.has_room = self.has_room or pull.done > 0
-        except DynamoError as error:
-            self.has_room = not isinstance(error, StorageFull)
-            self._hold(pull.peer, error)
-            return
-        except CancelledError:
-            self._hold(pull.peer, "this node stops")
-            return
-        except Exception:
-            self._hold(pull.peer, "copying a partition failed")
-            log.failure("Copying a partition from {peer} failed", peer=pull.peer)
-            return
-        finally:
-            self.context.in_flight.leave(since)
+        with self.context.in_flight.work():
+            try:
+                done = await pull.step(self.clock.seconds())
+                self.has_room = self.has_room or pull.done > 0
+            except DynamoError as error:
+                self.has_room = not isinstance(error, StorageFull)
+                self._hold(pull.peer, error)
+                return
+            except CancelledError:
+                self._hold(pull.peer, "this node stops")
+                return
+            except Exception:
+                self._hold(pull.peer, "copying a partition failed")
+                log.failure("Copying a partition from {peer} failed", peer=pull.peer)
+                return
         if pull not in self._underway:
             return  # The work began anew meanwhile.
         pair = (pull.partition, pull.peer, pull.copies)
@@ -353,7 +351,7 @@ class PartitionPuller:
 
     async def fetch(self, digest: bytes, peer: str) -> int:
         """Copy a chunk to this disk, from `peer` or any other member. Return its size in bytes."""
-        return await self._chunks.run(lambda: Deferred.fromCoroutine(self._fetch(digest, peer)))
+        return await self._chunks.run(self._fetch, digest, peer)
 
     async def _fetch(self, digest: bytes, peer: str) -> int:
         view = self.context.view

@@ -6,10 +6,9 @@ after the comparison: it lists the keys that differ, and copies their records an
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
 from dynamo.kernel.model.record import Record
@@ -23,6 +22,7 @@ from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import all_results
 
 KEYS_AT_ONCE = 32
 """Keys in one request. Their records are also written in one job."""
@@ -164,9 +164,4 @@ class PartitionPull(PartitionSync):
         view, digests = self.context.view, sorted(record.chunk_digests())
         for i in range(0, len(digests), 1000):
             lacking = await read_each(view.replica(view.name), digests[i : i + 1000])
-            calls = [Deferred.fromCoroutine(self.puller.fetch(each, self.peer)) for each in lacking]
-            outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
-            for ok, result in outcomes:
-                if not ok:
-                    result.raiseException()
-                self._count(result)
+            self._count(sum(await all_results(self.puller.fetch(d, self.peer) for d in lacking)))

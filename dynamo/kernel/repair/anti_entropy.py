@@ -20,7 +20,6 @@ from random import Random
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, PeerBroke
@@ -137,8 +136,7 @@ class AntiEntropy(Task):
             return False
         ready = [d for d in self._found if d.ready_at <= now][:AT_ONCE]
         if ready:
-            work = [Deferred.fromCoroutine(self._mend(d, now)) for d in ready]
-            await all_results(work)
+            await all_results(self._mend(each, now) for each in ready)
             return True
         peer = self._next(now)
         if peer is None:

@@ -83,19 +83,19 @@ class BucketCleanup(Task):
 
     async def _search(self, gone: DeletedBucket) -> bool:
         """Bring some files to the present bucket. Return True if there is more to do now."""
-        since = self.records.in_flight.enter()
-        try:
-            self._searched = await self.isolated.save_some(gone.bucket_id, self._searched or b"")
-            return True
-        except DynamoError as error:
-            log.debug(
-                "The deleted bucket {name} is kept for now, because it has files that belong to "
-                "the new one: {why}",
-                name=gone.name,
-                why=error,
-            )
-        finally:
-            self.records.in_flight.leave(since)
+        with self.records.in_flight.work():
+            try:
+                self._searched = await self.isolated.save_some(
+                    gone.bucket_id, self._searched or b""
+                )
+                return True
+            except DynamoError as error:
+                log.debug(
+                    "The deleted bucket {name} is kept for now, because it has files that belong "
+                    "to the new one: {why}",
+                    name=gone.name,
+                    why=error,
+                )
         self._waiting.rotate(-1)
         self._searched, self._put_off = b"", self._put_off + 1
         if self._put_off < len(self._waiting):

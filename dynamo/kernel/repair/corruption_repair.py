@@ -19,11 +19,11 @@ corrupt until a client overwrites or deletes it.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.internet.defer import CancelledError, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, StorageFault
@@ -123,7 +123,7 @@ class CorruptionRepair(Task):
 
     async def fetch_now(self, digests: Sequence[bytes]) -> int:
         """Fetch missing chunks. Return how many of them cannot be had now, and have to wait."""
-        fetched = await _all([self._mend_chunk(digest) for digest in digests])
+        fetched = await all_results([self._mend_chunk(digest) for digest in digests])
         for digest, is_done in zip(digests, fetched, strict=True):
             if not is_done:
                 self.chunk_corrupt(digest, MissingChunks((digest,)))
@@ -158,20 +158,17 @@ class CorruptionRepair(Task):
     async def step(self) -> bool:
         """Try to repair some records and chunks. Return True if any of them is done."""
         keys, digests = list(self._bad_records)[:BATCH], list(self._bad_chunks)[:BATCH]
-        healed = await _all([self._mend_record(*key) for key in keys])
+        healed = await all_results([self._mend_record(*key) for key in keys])
         settled = _settle(self._bad_records, keys, healed)
-        fetched = await _all([self._mend_chunk(digest) for digest in digests])
+        fetched = await all_results([self._mend_chunk(digest) for digest in digests])
         settled = _settle(self._bad_chunks, digests, fetched) or settled
         self._end()
         return settled
 
     async def _mend_record(self, bucket_id: bytes, key: bytes) -> bool:
         """Try to repair a record. Return True if there is nothing left to do for it."""
-        since = self.records.in_flight.enter()
-        try:
+        with self.records.in_flight.work():
             is_done = await self._mend_held(bucket_id, key)
-        finally:
-            self.records.in_flight.leave(since)
         if is_done:
             self._mutual_since.pop((bucket_id, key), None)
         return is_done
@@ -251,7 +248,7 @@ class CorruptionRepair(Task):
         lost, me, hints = [], self.view.name, self.records.hints.counts
         read = peer_messages.Read(bucket_id, key, True)
         for _ in range(2):
-            replies = await _all([self._read(name, read) for name in names])
+            replies = await all_results([self._read(name, read) for name in names])
             for name, reply in zip(names, replies, strict=True):
                 if isinstance(reply, peer_messages.ReadReply):
                     # The answer may depend on this node because of hints. These stand for the
@@ -308,11 +305,6 @@ class CorruptionRepair(Task):
         self.repaired += 1
         log.info("Chunk {name} is repaired", name=digest.hex())
         return True
-
-
-async def _all(work: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
-    """Run coroutines at the same time. Return their results in order, or raise the first error."""
-    return await all_results([Deferred.fromCoroutine(each) for each in work])
 
 
 def _settle(waiting: dict[Any, None], tried: Sequence[Any], settled: Sequence[bool]) -> bool:

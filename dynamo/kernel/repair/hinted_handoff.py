@@ -159,20 +159,12 @@ class HintedHandoff(Task):
         # old records would bring deleted files back.
         if self._is_gone(self.view.name):
             return False
-        steps = [
-            Deferred.fromCoroutine(self._deliver_held(target))
-            for target in sorted(self.records.hints.counts)
-            if self._can_deliver_to(target)
-        ]
-        progress = await all_results(steps)
-        return any(progress)
+        targets = filter(self._can_deliver_to, sorted(self.records.hints.counts))
+        return any(await all_results(map(self._deliver_held, targets)))
 
     async def _deliver_held(self, target: str) -> bool:
-        since = self.records.in_flight.enter()
-        try:
+        with self.records.in_flight.work():
             return await self._deliver(target)
-        finally:
-            self.records.in_flight.leave(since)
 
     async def _deliver(self, target: str) -> bool:
         """Deliver one batch to `target`. Return True if there may be more to do now."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import DeferredSemaphore
 
 from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, PeerRefused
 from dynamo.kernel.interfaces import ClusterView, Replica
@@ -177,7 +177,7 @@ class PartitionSync:
     async def _mend_all(self, keys: list[Key]) -> None:
         """Repair some keys at the same time. Raises the peer's error if the peer itself failed."""
         slots = self.context.slots
-        calls = [slots.run(self._mending, key) for key in keys]
+        calls = [slots.run(self._mend_held, key) for key in keys]
         outcomes = await all_outcomes(calls)
         lost: PeerFault | None = None
         for (ok, result), (_, key) in zip(outcomes, keys, strict=True):
@@ -204,14 +204,8 @@ class PartitionSync:
             raise lost
 
     async def _mend_held(self, key: Key) -> None:
-        since = self.context.in_flight.enter()
-        try:
+        with self.context.in_flight.work():
             await self._mend(*key)
-        finally:
-            self.context.in_flight.leave(since)
-
-    def _mending(self, key: Key) -> Deferred[None]:
-        return Deferred.fromCoroutine(self._mend_held(key))
 
     async def _mend(self, bucket_id: bytes, key: bytes) -> None:
         """Give both nodes the merge of their two records of a key, if these still differ."""

@@ -24,7 +24,6 @@ from random import Random
 from typing import Protocol
 
 import attrs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -213,7 +212,7 @@ class TombstoneCollector(Task):
         if not batch:
             self._note("an owner has another version, or hints for it are still on their way")
             return 0
-        fences = await self._drain(names, ring)
+        fences = await all_results(self._drain_member(name, ring) for name in names)
         keys = tuple([(bucket_id, key) for bucket_id, key, _ in batch])
         fence_request = control_messages.TombstoneFence(me, ring, number, keys, tuple(fences))
         batch = _agreed(batch, await self._ask_all(names, fence_request))
@@ -224,11 +223,6 @@ class TombstoneCollector(Task):
         self.reaped += gone
         log.debug("{n} tombstones were deleted on all members", n=gone)
         return gone
-
-    async def _drain(self, names: Sequence[str], ring: str) -> list[MessageOrigin]:
-        """Wait until all members have ended their earlier work. Return the fence of each."""
-        calls = [Deferred.fromCoroutine(self._drain_member(name, ring)) for name in names]
-        return await all_results(calls)
 
     async def _drain_member(self, name: str, ring: str) -> MessageOrigin:
         """Wait until a member has ended all work that began before the check. Return its fence.

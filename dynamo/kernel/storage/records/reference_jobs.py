@@ -191,7 +191,7 @@ class ReferenceJobs:
         return True
 
     def _lower_in_turn(self, number: int, keeps_chunks: bool = False) -> Deferred[None]:
-        return self._lowering.run(lambda: Deferred.fromCoroutine(self._lower(number, keeps_chunks)))
+        return self._lowering.run(self._lower, number, keeps_chunks)
 
     async def _lower(self, number: int, keeps_chunks: bool) -> None:
         """Lower the numbers of a pending list's chunks, group by group, and delete the list."""
