@@ -144,8 +144,8 @@ def update_leaf(leaves: array[int], leaf: int, delta: int) -> None:
     leaves[leaf] = (leaves[leaf] + delta) & MASK
 
 
-def fingerprint(place: bytes, record: Record) -> int:
-    """Return a 64-bit number for what is known about the key at `place`.
+def fingerprint(index_row: bytes, record: Record) -> int:
+    """Return a 64-bit number for what is known about the key at `index_row`.
 
     It is the same with and without the content of the versions.
     """
@@ -154,5 +154,5 @@ def fingerprint(place: bytes, record: Record) -> int:
         context = dict(sorted(context.items()))
     dots = [(v.actor, v.counter, *(note.stamp for note in v.notes)) for v in record.versions]
     said = (context, dots, record.replaced) if record.replaced else (context, dots)
-    digest = blake2b(place + _encode(said), digest_size=HASH_BYTES).digest()
+    digest = blake2b(index_row + _encode(said), digest_size=HASH_BYTES).digest()
     return int.from_bytes(digest, "big")

@@ -87,7 +87,9 @@ MUTANTS = (
         "promise-broken",
         "An owner accepts a proposal with a lower ballot than it has promised.",
         "accept_comes_after_a_higher_promise",
-        Edit(f"{ACCEPTOR}._accept", "if proposal.ballot < self.promises.of(place):", "if False:"),
+        Edit(
+            f"{ACCEPTOR}._accept", "if proposal.ballot < self.promises.of(record_id):", "if False:"
+        ),
     ),
     _without(
         "ballot-promised-twice",
@@ -99,7 +101,7 @@ MUTANTS = (
         "promised-during-a-commit",
         "An owner promises without waiting for the proposal that is on its way to the disk.",
         "prepare_meets_a_commit",
-        Edit(f"{ACCEPTOR}._prepare", "self._turns.of(place)", "KeyLocks().of(place)"),
+        Edit(f"{ACCEPTOR}._prepare", "self._locks.of(record_id)", "KeyLocks().of(record_id)"),
     ),
     _without(
         "latest-place-completed",
@@ -175,7 +177,7 @@ MUTANTS = (
         "empty-owner-votes",
         "An owner that has lost its disk votes before it has copied anything back.",
         "empty_owner_is_asked_to_vote",
-        Edit(f"{ACCEPTOR}._get_ready", " or self.read_dependencies.lacks_data(*place)", ""),
+        Edit(f"{ACCEPTOR}._get_ready", " or self.read_dependencies.lacks_data(*record_id)", ""),
     ),
     _without(
         "proposals-not-copied-back",

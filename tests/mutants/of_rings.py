@@ -51,9 +51,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.rebalance.cleanup:Cleanup._show",
-                "behind = [o for o, held in zip(owners, told, strict=True) "
-                "if held.get(place) != mark]",
-                "behind = []",
+                "if behind:",
+                "if False:",
             ),
         ),
     ),

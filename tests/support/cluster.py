@@ -482,7 +482,7 @@ class TestCluster:
         for _ in range(1000):
             busy = [self.run(node.repair.step()) for node in up]
             if not any(busy):
-                if not any(node.repair.partitions_differing for node in up):
+                if not any(len(node.repair._found) for node in up):
                     return
                 self.pass_time(1.0)
         raise AssertionError("anti-entropy does not come to an end")

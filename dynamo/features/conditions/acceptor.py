@@ -30,7 +30,7 @@ from dynamo.features.conditions.messages import (
 from dynamo.features.conditions.rules.ballots import AHEAD, Promises
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
-from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.model.record import EMPTY, RecordId
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -63,7 +63,7 @@ class Acceptor:
     _wanted: int = 0
     """The bound that is stored, or on its way to the disk."""
 
-    _turns: KeyLocks = attrs.field(factory=KeyLocks)
+    _locks: KeyLocks = attrs.field(factory=KeyLocks)
     """Lets a request about a file begin only when the one before is on disk."""
 
     def __attrs_post_init__(self) -> None:
@@ -84,36 +84,38 @@ class Acceptor:
         }
 
     async def _prepare(self, op: Prepare) -> PeerReply:
-        place, records = (op.bucket_id, op.key), self.records
-        async with self._turns.of(place):
-            await self._get_ready(place, op.ballot)
-            if op.ballot <= self.promises.of(place):
-                return Outbid(self.promises.of(place))
-            self.promises.promise(place, op.ballot)
+        record_id, records = (op.bucket_id, op.key), self.records
+        async with self._locks.of(record_id):
+            await self._get_ready(record_id, op.ballot)
+            if op.ballot <= self.promises.of(record_id):
+                return Outbid(self.promises.of(record_id))
+            self.promises.promise(record_id, op.ballot)
             # One commit stores a decision and deletes its proposal. Read in this order, the reply
             # has at least one of them.
-            proposal = proposal_rows.read_proposal(records.engine.view(), *place)
-            return Promised(records.read(*place, whole=False), proposal, self.view.hint_holders())
+            proposal = proposal_rows.read_proposal(records.engine.view(), *record_id)
+            return Promised(
+                records.read(*record_id, whole=False), proposal, self.view.hint_holders()
+            )
 
     async def _accept(self, proposal: Proposal) -> PeerReply:
-        place, in_flight = (proposal.bucket_id, proposal.key), self.records.in_flight
+        record_id, in_flight = (proposal.bucket_id, proposal.key), self.records.in_flight
         with in_flight.work():
-            async with self._turns.of(place):
-                await self._get_ready(place, proposal.ballot)
-                if proposal.ballot < self.promises.of(place):
-                    return Outbid(self.promises.of(place))
-                self.promises.promise(place, proposal.ballot)
+            async with self._locks.of(record_id):
+                await self._get_ready(record_id, proposal.ballot)
+                if proposal.ballot < self.promises.of(record_id):
+                    return Outbid(self.promises.of(record_id))
+                self.promises.promise(record_id, proposal.ballot)
                 later = await self.store(proposal)
                 return Outbid(later) if later else Accepted()
 
-    async def _get_ready(self, place: tuple[bytes, bytes], ballot: int) -> None:
+    async def _get_ready(self, record_id: RecordId, ballot: int) -> None:
         """Do all that a vote has to wait for. Raises `NotReady` if this node must not vote."""
         await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         await self._cover(ballot)
-        await self.records.wait_until_loaded(*place)
+        await self.records.wait_until_loaded(*record_id)
         if not self.view.joined:
             raise NotReady(self.view.why_not_joined())
-        if self.has_forgotten or self.read_dependencies.lacks_data(*place):
+        if self.has_forgotten or self.read_dependencies.lacks_data(*record_id):
             raise NotReady("This node must first copy data from the other owners of the file.")
 
     async def _cover(self, ballot: int) -> None:
@@ -159,7 +161,7 @@ class Acceptor:
         disk."""
         await self._cover(ballot)
         self.promises.promise_all(ballot)
-        await self._turns.wait_for_all()
+        await self._locks.wait_for_all()
 
     async def drop_damage(self) -> None:
         """Delete the corrupt votes. Call this when the node has begun to recover its data."""

@@ -52,10 +52,10 @@ class OldProposals(Task):
         try:
             if proposal is not None:
                 decided = await self.writer.close(proposal)
-                place = proposal.bucket_id, proposal.key
+                record_id = proposal.bucket_id, proposal.key
                 await records.submit(
                     lambda txn, effects: proposal_rows.close_proposal(
-                        txn, effects, *place, decided
+                        txn, effects, *record_id, decided
                     ),
                     frees_space=True,
                 )

@@ -155,8 +155,10 @@ class Looker:
         try:
             for key, record in merged.by_key(file).items():
                 held = {name: records.get(key, EMPTY) for name, records in by_key.items()}
-                place = (self.bucket.bucket_id, key)
-                await coordinator.replicas.write_back.confirm(place, record, held, quorum, since)
+                record_id = (self.bucket.bucket_id, key)
+                await coordinator.replicas.write_back.confirm(
+                    record_id, record, held, quorum, since
+                )
             newest, _ = await find_newest(coordinator.replicas, self.bucket, quorum, file.decode())
         except DynamoError as error:
             corrupt = copies.keys() - sound.keys()

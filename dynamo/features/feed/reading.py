@@ -90,7 +90,7 @@ class FeedReader:
     """Time for which a reader may stay away."""
 
     waiters: Waiters
-    _turns: DeferredSemaphore = attrs.field(
+    _look_slots: DeferredSemaphore = attrs.field(
         factory=lambda: DeferredSemaphore(LOOKS_MAX), init=False
     )
 
@@ -229,7 +229,7 @@ class FeedReader:
         """Look at the files of a page, until it is complete or its time is over."""
         page, until = looker.page, self._clock.seconds() + WORK_S
         while self._clock.seconds() < until and (files := page.next_files(LOOKED_MAX)) is not None:
-            page.take(await self._turns.run(looker.look, files))
+            page.take(await self._look_slots.run(looker.look, files))
             await self._sleep(0)  # A node that is alone has not waited for anybody.
 
     async def _read_ahead(self, held: Looker, before: _Outcome, limit: int) -> _Outcome:

@@ -53,7 +53,7 @@ class BackgroundTasks:
         self._moved_state: list[MovedState] = []
         self.admission = replica.admission
         self.runner = Runner(env.reactor, replica.admission, self)
-        context = RepairContext(cluster.view, replica.tree_responder, storage.records.in_flight)
+        context = RepairContext(cluster.view, storage.records, replica.tree_responder)
         # The tasks that compare partitions must not look more seldom than they are due.
         look_s = min(1.0, settings.repair.interval / 4)
         self._build_repair(settings, env, replica, context, bucket_changes, look_s)

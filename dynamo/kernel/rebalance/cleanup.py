@@ -34,7 +34,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
-from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
 from dynamo.kernel.replica.transfer import deliver_record
@@ -68,8 +68,6 @@ RETRY_S = 5.0
 """Seconds until records that could not be deleted are tried again."""
 
 log = make_logger()
-
-Key = tuple[bytes, bytes]
 
 
 class CleanupStopped(NotReady):
@@ -132,15 +130,15 @@ class Cleanup(Task):
 
     async def step(self) -> bool:
         """Clean up a few keys. Return True if there is more to do now."""
-        keeper, began = self.context.keeper, self.clock.seconds()
+        records, began = self.context.records, self.clock.seconds()
         if not self._may_delete() or began < self._not_before:
             return False
-        if not keeper.merkle_index.check_copies(sorted(keeper.buckets.by_id)):
+        if not records.merkle_index.check_copies(sorted(records.buckets.by_id)):
             return False
         if not self._work and not self._find():
             return False
         work, self._sent, self._verified, before = self._work[0], 0, 0, self.dropped
-        with self.context.in_flight.work():
+        with self.context.records.in_flight.work():
             try:
                 more = await self._stretch(work)
             except (PeerFault, NotReady, CleanupStopped) as error:
@@ -176,20 +174,20 @@ class Cleanup(Task):
             self._owned.clear()
             self._note("")
         steady = layout.stage == "steady" and layout.in_ring(view.name)
-        return steady and self.context.keeper.merkle_index.is_complete
+        return steady and self.context.records.merkle_index.is_complete
 
     def _find(self) -> bool:
         """Look for partitions to clean up, if anything was written since the last search."""
-        keeper, view = self.context.keeper, self.context.view
-        commits = keeper.records.committer.commits
+        records, view = self.context.records, self.context.view
+        commits = records.committer.commits
         if commits == self._commits and not self.waits_for:
             return False
         self._commits = commits
-        for copies, partition in sorted(keeper.merkle_index.trees() - self._owned):
+        for copies, partition in sorted(records.merkle_index.trees() - self._owned):
             if view.name in view.ring.owners(partition, copies):
                 self._owned.add((copies, partition))
             else:
-                leaves = keeper.merkle_index.leaves(copies, partition)
+                leaves = records.merkle_index.leaves(copies, partition)
                 filled = [leaf for leaf, total in enumerate(leaves) if total]
                 if filled:
                     self._work.append(UnownedPartition(copies, partition, filled))
@@ -202,9 +200,8 @@ class Cleanup(Task):
 
     async def _stretch(self, work: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""
-        keeper = self.context.keeper
         leaves = work.leaves[: self._leaves]
-        mine, horizon = keeper.listing(work.copies, work.partition, leaves, work.after)
+        mine, horizon = self.context.trees.listing(work.copies, work.partition, leaves, work.after)
         owners = self.context.view.ring.owners(work.partition, work.copies)
         if mine:
             self._require(owners)
@@ -217,7 +214,7 @@ class Cleanup(Task):
             # An owner may have listed fewer keys than this node. Go only as far as all lists do.
             if end and (not horizon or end < horizon):
                 horizon = end
-                mine = {place: entry for place, entry in mine.items() if place <= end}
+                mine = {row: entry for row, entry in mine.items() if row <= end}
             shown = await self._show(mine, owners, told)
             shown = [each for each in shown if await self._confirm(each[:2], chunks, owners)]
             dropped = await self._drop(shown)
@@ -227,27 +224,31 @@ class Cleanup(Task):
             del work.leaves[: len(leaves)]
         return bool(work.leaves)
 
-    async def _first_chunks(self, entries: Sequence[IndexEntry]) -> dict[Key, list[bytes] | None]:
+    async def _first_chunks(
+        self, entries: Sequence[IndexEntry]
+    ) -> dict[RecordId, list[bytes] | None]:
         """Return the chunks of as many keys as one step takes. None stands for a corrupt record."""
-        records, places = self.context.keeper.records, [(e.bucket_id, e.key) for e in entries]
-        await records.load(places, bytes_max=BYTES_PER_S)
-        found: dict[Key, list[bytes] | None] = {}
+        records, record_ids = self.context.records, [(e.bucket_id, e.key) for e in entries]
+        await records.load(record_ids, bytes_max=BYTES_PER_S)
+        found: dict[RecordId, list[bytes] | None] = {}
         count = 0
-        for place in places:
+        for record_id in record_ids:
             try:
-                found[place] = sorted(records.read_owned_and_held(*place)[0].chunk_digests())
+                found[record_id] = sorted(
+                    records.read_owned_and_held(*record_id)[0].chunk_digests()
+                )
             except Corrupt:
-                found[place] = None
-            count += len(found[place] or ())
+                found[record_id] = None
+            count += len(found[record_id] or ())
             if count >= VERIFIED_PER_S:
                 break
         return found
 
     async def _confirm(
-        self, place: Key, chunks: dict[Key, list[bytes] | None], owners: Sequence[str]
+        self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
     ) -> bool:
         """Return True if all owners have verified the chunks of a key, or have got them anew."""
-        view, digests = self.context.view, chunks[place]
+        view, digests = self.context.view, chunks[record_id]
         if digests is None:
             return False
         for at in range(0, len(digests), VERIFIED_AT_ONCE):
@@ -255,7 +256,7 @@ class Cleanup(Task):
                 raise CleanupStopped("The ring is changing.")
             some = digests[at : at + VERIFIED_AT_ONCE]
             self._verified += len(some)
-            asked = (confirm_chunks(view, view.replica(name), place, some) for name in owners)
+            asked = (confirm_chunks(view, view.replica(name), record_id, some) for name in owners)
             try:
                 await all_results(asked)
             except (StorageFault, PeerRefused) as error:
@@ -292,7 +293,12 @@ class Cleanup(Task):
                 if reply.last <= work.after:
                     raise PeerBroke(owner, "sent the same keys twice")
                 ends.append(reply.last)
-            told.append({key_index.index_row(inc, key): mark for inc, key, mark in reply.keys})
+            told.append(
+                {
+                    key_index.index_row(bucket_id, key): fingerprint
+                    for bucket_id, key, fingerprint in reply.keys
+                }
+            )
         return told, min(ends, default=b"")
 
     async def _call(self, owners: Sequence[str], op: PeerRequest) -> list[Any]:
@@ -308,14 +314,16 @@ class Cleanup(Task):
         """
         shown: list[Shown] = []
         calls = []
-        for place, entry in mine.items():
-            mark = entry.fingerprint
-            assert mark is not None
-            behind = [o for o, held in zip(owners, told, strict=True) if held.get(place) != mark]
+        for row, entry in mine.items():
+            fingerprint = entry.fingerprint
+            assert fingerprint is not None
+            behind = [
+                o for o, held in zip(owners, told, strict=True) if held.get(row) != fingerprint
+            ]
             if behind:
                 calls.append(self.context.slots.run(self._hand_over, entry, behind))
             else:
-                shown.append((entry.bucket_id, entry.key, mark))
+                shown.append((entry.bucket_id, entry.key, fingerprint))
         outcomes = await all_outcomes(calls)
         for ok, result in outcomes:
             if ok:
@@ -330,14 +338,14 @@ class Cleanup(Task):
 
     async def _hand_over(self, entry: IndexEntry, behind: Sequence[str]) -> Shown | None:
         """Send a record to owners that lack it. Return None if one of them still lacks it."""
-        keeper, view = self.context.keeper, self.context.view
+        records, view = self.context.records, self.context.view
         bucket_id, key = entry.bucket_id, entry.key
-        bucket = keeper.buckets.by_id.get(bucket_id)
+        bucket = records.buckets.by_id.get(bucket_id)
         if bucket is None:
             return None
         latest = bucket.properties.conflicts == "latest"
         try:
-            record = keeper.records.read_owned_and_held(bucket_id, key, whole=False)[0]
+            record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
         except Corrupt:
             return None
         for owner in behind:
@@ -345,9 +353,9 @@ class Cleanup(Task):
                 continue
             if view.layout != self._layout:
                 raise CleanupStopped("The ring is changing.")
-            await keeper.records.load([(bucket_id, key)])
+            await records.load([(bucket_id, key)])
             try:
-                record = keeper.records.read_owned_and_held(bucket_id, key)[0]
+                record = records.read_owned_and_held(bucket_id, key)[0]
             except Corrupt:
                 return None
             merge = peer_messages.Merge(bucket_id, key, record, latest)
@@ -378,9 +386,7 @@ class Cleanup(Task):
             return 0
         if self.context.view.layout != self._layout:
             raise CleanupStopped("The ring is changing.")
-        dropped = await purge.purge_unowned(
-            self.context.keeper.records, self.node_state.actor, shown
-        )
+        dropped = await purge.purge_unowned(self.context.records, self.node_state.actor, shown)
         self.dropped += dropped
         return dropped
 

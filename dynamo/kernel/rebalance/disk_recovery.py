@@ -75,7 +75,7 @@ class DiskRecovery(Task):
     async def step(self) -> bool:
         """Copy a bounded piece. Return True if there is more to do now."""
         puller = self.puller
-        if self.node_state.has_all_data or not puller.context.keeper.merkle_index.is_complete:
+        if self.node_state.has_all_data or not puller.context.records.merkle_index.is_complete:
             return False
         if not self.node_state.actor or not self._look():
             return False

@@ -78,7 +78,7 @@ class HintTransfer:
                 return False
         found = self._next()
         if found:
-            with self.context.in_flight.work():
+            with self.context.records.in_flight.work():
                 await self._pass_batch(coming, found)
             return True
         if self._failed:
@@ -109,7 +109,7 @@ class HintTransfer:
 
     def _next(self) -> list[tuple[bytes, Hint]]:
         """Return the next hints of the pass with their rows, or nothing at its end."""
-        records = self.context.keeper.records
+        records = self.context.records
         view = records.engine.view()
         for target in sorted(records.hints.counts):
             if target > self._target:
@@ -121,11 +121,11 @@ class HintTransfer:
         return []
 
     async def _pass_batch(self, coming: Ring, found: list[tuple[bytes, Hint]]) -> None:
-        records, calls, hints, size = self.context.keeper.records, [], [], 0
+        records, calls, hints, size = self.context.records, [], [], 0
         await records.load([(h.bucket_id, h.key) for _, h in found], bytes_max=BATCH_BYTES)
         for row, hint in found:
             self._row = row
-            bucket = self.context.keeper.buckets.by_id.get(hint.bucket_id)
+            bucket = self.context.records.buckets.by_id.get(hint.bucket_id)
             if bucket is None:
                 continue
             try:
@@ -159,7 +159,7 @@ class HintTransfer:
 
     async def _send(self, coming: Ring, merge: peer_messages.Merge) -> None:
         """Send a record to those of its future owners that this pass is for."""
-        view, merkle_index = self.context.view, self.context.keeper.merkle_index
+        view, merkle_index = self.context.view, self.context.records.merkle_index
         partition = coming.partition(merge.bucket_id, merge.key)
         owners = coming.owners(partition, merkle_index.copies_of(merge.bucket_id))
         goes = all(member.name != view.name for member in coming.members)

@@ -207,7 +207,7 @@ class OwnershipTransfer(Task):
     def _check_counts(self) -> bool:
         """Return True if this node's keys are counted, so that partitions can be compared. If not,
         the requirements are computed again."""
-        if self.puller.context.keeper.merkle_index.is_complete and self.puller.check_counts():
+        if self.puller.context.records.merkle_index.is_complete and self.puller.check_counts():
             return True
         self._expected = None
         return False

@@ -163,8 +163,8 @@ class PartitionPuller:
 
         If not, all keys are counted again, and then all pairs have to be compared again.
         """
-        keeper = self.context.keeper
-        if keeper.merkle_index.check_copies(sorted(keeper.buckets.by_id)):
+        records = self.context.records
+        if records.merkle_index.check_copies(sorted(records.buckets.by_id)):
             return True
         self.begin_anew()
         return False
@@ -271,8 +271,8 @@ class PartitionPuller:
 
     async def _roots(self, peer: str, copies: int, partitions: list[int]) -> None:
         """Compare some partitions with a member, and queue those that differ."""
-        view, keeper = self.context.view, self.context.keeper
-        mine = [keeper.merkle_index.root(copies, p) for p in partitions]
+        view, records = self.context.view, self.context.records
+        mine = [records.merkle_index.root(copies, p) for p in partitions]
         op = peer_messages.TreeRoots(
             view.name,
             view.ring.partitions,
@@ -289,7 +289,7 @@ class PartitionPuller:
         if peer not in self.sources.copied:
             return  # The work began anew meanwhile.
         for partition, theirs in zip(partitions, reply.roots, strict=True):
-            here = keeper.merkle_index.root(copies, partition)
+            here = records.merkle_index.root(copies, partition)
             if not theirs:
                 self._unready.add((partition, peer, copies))
                 self._held_until[partition, peer, copies] = self.clock.seconds() + RETRY_S
@@ -297,7 +297,7 @@ class PartitionPuller:
             self._unready.discard((partition, peer, copies))
             if here == theirs:
                 self.state.mark_complete((partition, peer, copies))
-                keeper.note_comparison((partition, peer, copies), True, "")
+                self.context.trees.note_comparison((partition, peer, copies), True, "")
             elif here:
                 self._queue.append(
                     PartitionPull(self.context, peer, copies, partition, puller=self)
@@ -307,7 +307,7 @@ class PartitionPuller:
         """Pull a piece of one partition, and queue it again if there is more."""
         if not self.context.view.is_healthy(pull.peer):
             return
-        with self.context.in_flight.work():
+        with self.context.records.in_flight.work():
             try:
                 done = await pull.step(self.clock.seconds())
                 self.has_room = self.has_room or pull.done > 0

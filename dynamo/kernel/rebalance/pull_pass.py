@@ -83,7 +83,7 @@ class PartitionPull(PartitionSync):
 
         An almost empty node lacks nearly every key, so it need not find out which leaves differ.
         """
-        leaves = self.context.keeper.merkle_index.leaves(self.copies, self.partition)
+        leaves = self.context.records.merkle_index.leaves(self.copies, self.partition)
         filled = sum(1 for total in leaves if total)
         return list(range(len(leaves))) if 2 * filled < len(leaves) else []
 
@@ -108,7 +108,7 @@ class PartitionPull(PartitionSync):
         self.puller.limit_share(self.peer, reply.share)
         found: list[Merging] = []
         for (bucket_id, key), data in zip(keys, reply.records, strict=False):
-            bucket = self.context.keeper.buckets.by_id.get(bucket_id)
+            bucket = self.context.records.buckets.by_id.get(bucket_id)
             if bucket is None or not data:
                 continue
             try:
@@ -140,7 +140,7 @@ class PartitionPull(PartitionSync):
         """Merge records in one job. Then fetch the chunks that are not intact on this disk."""
         if not found:
             return
-        records = self.context.keeper.records
+        records = self.context.records
         outcomes = await records.merge_all(found, is_pulled=True)
         for outcome in outcomes:
             if isinstance(outcome, DynamoError) and not isinstance(outcome, MissingChunks):

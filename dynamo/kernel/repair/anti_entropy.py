@@ -101,21 +101,16 @@ class AntiEntropy(Task):
     """The number of commits at the last look, which tells whether anything was written since."""
 
     def __attrs_post_init__(self) -> None:
-        self.context.keeper.buckets.copies_watchers.append(self._copies_changed)
+        self.context.records.buckets.copies_watchers.append(self._copies_changed)
 
     @property
     def counters(self) -> RepairCounters:
         """Return what was done since the node started."""
-        return self.context.tally
-
-    @property
-    def partitions_differing(self) -> int:
-        """Return how many partitions are known to differ and are not repaired yet."""
-        return len(self._found)
+        return self.context.counters
 
     async def step(self) -> bool:
         """Repair some differences, or compare one batch. Return True if there may be more to do."""
-        buckets = self.context.keeper.buckets
+        buckets = self.context.records.buckets
         has_state = not buckets.spreading or await self._take_state()
         if await self._repair_or_compare():
             return True
@@ -132,7 +127,7 @@ class AntiEntropy(Task):
     async def _repair_or_compare(self) -> bool:
         now = self.clock.seconds()
         self._look_at_ring(now)
-        if not self.context.keeper.merkle_index.is_complete:
+        if not self.context.records.merkle_index.is_complete:
             return False
         ready = [d for d in self._found if d.ready_at <= now][:AT_ONCE]
         if ready:
@@ -179,7 +174,7 @@ class AntiEntropy(Task):
 
     def _next(self, now: float) -> str | None:
         """Return the peer to compare with now, or None. Begin a round if one is due."""
-        writes = self.context.keeper.records.committer.commits
+        writes = self.context.records.committer.commits
         quiet, self._written = writes == self._written, writes
         if len(self._found) >= DIVERGENCES_MAX:
             return None
@@ -197,17 +192,17 @@ class AntiEntropy(Task):
 
     def _awaits_hints(self, peer: str, known: PeerSchedule, now: float) -> bool:
         """Return True if hints may still make the two nodes equal, so that a round can wait."""
-        hinted = self.context.keeper.records.hints.counts.get(peer)
+        hinted = self.context.records.hints.counts.get(peer)
         if not hinted and peer not in self.context.view.hint_holders():
             return False
         return now < known.due + self.interval
 
     def _begin(self, peer: str, known: PeerSchedule, now: float) -> None:
         """Plan a round: list the partitions that this node has to ask the peer about."""
-        keeper = self.context.keeper
+        records = self.context.records
         known.again = False
         known.due = now + self.interval * (1 - JITTER * self.rng.random())
-        if not keeper.merkle_index.check_copies(sorted(keeper.buckets.by_id)):
+        if not records.merkle_index.check_copies(sorted(records.buckets.by_id)):
             known.due = now
             return
         waiting = {(d.copies, d.partition) for d in self._found if d.peer == peer}
@@ -217,7 +212,7 @@ class AntiEntropy(Task):
                 for p in self.shared_partitions(copies).get(peer, ())
                 if self._asks(peer, p)
                 and (copies, p) not in waiting
-                and not keeper.read_dependencies.is_pair_recovering((p, peer, copies))
+                and not self.context.trees.read_dependencies.is_pair_recovering((p, peer, copies))
             ]
             batches = [shared[i : i + BATCH] for i in range(0, len(shared), BATCH)]
             known.left.extend((copies, batch) for batch in batches)
@@ -269,12 +264,8 @@ class AntiEntropy(Task):
         None if that is unknown, because one of them has not counted its keys yet. `unrepaired` is
         described at `TreeRoots`.
         """
-        view, keeper, merkle_index = (
-            self.context.view,
-            self.context.keeper,
-            self.context.keeper.merkle_index,
-        )
-        basis = keeper.basis()
+        view, merkle_index = self.context.view, self.context.records.merkle_index
+        basis = self.context.trees.basis()
         op = peer_messages.TreeRoots(
             view.name,
             view.ring.partitions,
@@ -297,8 +288,8 @@ class AntiEntropy(Task):
                 outcome[partition] = None
                 continue
             outcome[partition] = mine == theirs
-            self.context.tally.compared += 1
-            keeper.note_comparison((partition, peer, copies), mine == theirs, basis)
+            self.context.counters.compared += 1
+            self.context.trees.note_comparison((partition, peer, copies), mine == theirs, basis)
         return outcome
 
     async def _mend(self, found: PartitionSync, now: float) -> None:
@@ -324,7 +315,7 @@ class AntiEntropy(Task):
         equal = await self._roots(found.peer, found.copies, [found.partition], lost)
         if equal[found.partition] is False and found.failed:
             pair = (found.partition, found.peer, found.copies)
-            history = self.context.keeper.exchanges
+            history = self.context.trees.exchanges
             history.record_unrepaired(pair, found.failed, may_succeed=found.may_succeed)
 
     def _give_up(self, found: PartitionSync, now: float) -> None:
@@ -340,18 +331,14 @@ class AntiEntropy(Task):
 
     # For operators.
 
-    def reports(self) -> list[dict[str, Any]]:
-        """Return a report on each partition that this node owns, for `GET /v1/repair`.
+    def iter_reports(self) -> Iterator[dict[str, Any]]:
+        """Yield a report on each partition that this node owns, for `GET /v1/repair`.
 
         `last_equal` is when this node last found the partition equal on another owner, in seconds
         since the epoch. With several owners it is the oldest of these times, and None if one of
         them is missing. `differing` is the number of keys known to differ.
         """
-        return list(self.iter_reports())
-
-    def iter_reports(self) -> Iterator[dict[str, Any]]:
-        """Return the same reports one by one, because there may be tens of thousands."""
-        view, exchanges = self.context.view, self.context.keeper.exchanges
+        view, exchanges = self.context.view, self.context.trees.exchanges
         ring, copy_counts = view.ring, self.context.copy_counts()
         for partition in range(ring.partitions):
             owners = ring.owners(partition, ring.copies)

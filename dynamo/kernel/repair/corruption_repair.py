@@ -32,6 +32,7 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.events import Tell, copies_repaired
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.counting import ReadTally, majority
 from dynamo.kernel.replica.read_dependencies import is_given_up
 from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_missing_chunks
@@ -81,11 +82,11 @@ class CorruptionRepair(Task):
     _repaired_before: int = 0
     """The value of `repaired` at that time."""
 
-    _bad_records: dict[tuple[bytes, bytes], None] = attrs.field(factory=dict)
-    _given_up: dict[tuple[bytes, bytes], float] = attrs.field(factory=dict)
+    _bad_records: dict[RecordId, None] = attrs.field(factory=dict)
+    _given_up: dict[RecordId, float] = attrs.field(factory=dict)
     """The records that no owner has, and when the owners may be asked again."""
 
-    _mutual_since: dict[tuple[bytes, bytes], float] = attrs.field(factory=dict)
+    _mutual_since: dict[RecordId, float] = attrs.field(factory=dict)
     """The records whose owners wait for this node, and since when."""
 
     _bad_chunks: dict[bytes, None] = attrs.field(factory=dict)
@@ -102,12 +103,12 @@ class CorruptionRepair(Task):
 
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
         """Remember a record that could not be read, so that the next steps repair it."""
-        item = (bucket_id, key)
-        if self._given_up.get(item, 0.0) > self.clock.seconds():
+        record_id = (bucket_id, key)
+        if self._given_up.get(record_id, 0.0) > self.clock.seconds():
             return
-        self._given_up.pop(item, None)
-        if item not in self._bad_records and len(self._bad_records) < WAITING_MAX:
-            self._bad_records[item] = None
+        self._given_up.pop(record_id, None)
+        if record_id not in self._bad_records and len(self._bad_records) < WAITING_MAX:
+            self._bad_records[record_id] = None
             self._begin()
 
     def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
@@ -220,16 +221,16 @@ class CorruptionRepair(Task):
         log.info("The record of {key} is repaired", key=repr(key))
         return True
 
-    def _has_lasted(self, item: tuple[bytes, bytes], is_mutual: bool) -> bool:
+    def _has_lasted(self, record_id: RecordId, is_mutual: bool) -> bool:
         """Return True if owners of a record have waited for this node for at least `MUTUAL_S`.
 
         `is_mutual` says if they do so now.
         """
         if not is_mutual:
-            self._mutual_since.pop(item, None)
+            self._mutual_since.pop(record_id, None)
             return False
         now = self.clock.seconds()
-        return now - self._mutual_since.setdefault(item, now) >= MUTUAL_S
+        return now - self._mutual_since.setdefault(record_id, now) >= MUTUAL_S
 
     async def _give_up(self, bucket_id: bytes, key: bytes) -> None:
         """Let clients overwrite the record, and do not ask its owners again for a while."""
@@ -309,8 +310,8 @@ class CorruptionRepair(Task):
 
 def _settle(waiting: dict[Any, None], tried: Sequence[Any], settled: Sequence[bool]) -> bool:
     """Remove what is done, and put the rest at the end. Return True if anything was done."""
-    for item, done in zip(tried, settled, strict=True):
-        waiting.pop(item, None)
+    for record_id, done in zip(tried, settled, strict=True):
+        waiting.pop(record_id, None)
         if not done:
-            waiting[item] = None
+            waiting[record_id] = None
     return any(settled)

@@ -298,13 +298,13 @@ class HintedHandoff(Task):
 
         Raise `_SentInPart` if there are more.
         """
-        place, record = (merge.bucket_id, merge.key), merge.record
+        record_id, record = (merge.bucket_id, merge.key), merge.record
         context, done = self._confirmed.pop(row, (record.context, 0))
         chunks = [digest for version in record.versions for digest in version.chunks]
-        if not chunks or not self.records.read_owned_and_held(*place, whole=False)[1].versions:
+        if not chunks or not self.records.read_owned_and_held(*record_id, whole=False)[1].versions:
             return  # An owner keeps its own copy.
         done = done if context == record.context else 0
-        await confirm_chunks(self.view, replica, place, chunks[done : done + CONFIRMED_AT_ONCE])
+        await confirm_chunks(self.view, replica, record_id, chunks[done : done + CONFIRMED_AT_ONCE])
         if done + CONFIRMED_AT_ONCE < len(chunks):
             _note_progress(self._confirmed, row, record.context, done + CONFIRMED_AT_ONCE)
             raise _SentInPart

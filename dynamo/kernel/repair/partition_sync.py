@@ -15,11 +15,11 @@ from twisted.internet.defer import DeferredSemaphore
 
 from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, PeerRefused
 from dynamo.kernel.interfaces import ClusterView, Replica
-from dynamo.kernel.model.record import Record
-from dynamo.kernel.quorum.barriers import WorkInFlight
+from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.storage.records import key_index
+from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_outcomes
@@ -33,8 +33,6 @@ SETTLE_S = 1.0
 """Seconds until keys that differed are compared again."""
 
 log = make_logger()
-
-Key = tuple[bytes, bytes]
 
 
 @attrs.define(eq=False)
@@ -59,14 +57,14 @@ class RepairContext:
     """The parts of the node that are needed to compare and repair partitions."""
 
     view: ClusterView
-    keeper: TreeResponder
-    in_flight: WorkInFlight
-    tally: RepairCounters = attrs.field(factory=RepairCounters)
+    records: RecordStore
+    trees: TreeResponder
+    counters: RepairCounters = attrs.field(factory=RepairCounters)
     slots: DeferredSemaphore = attrs.field(factory=lambda: DeferredSemaphore(MENDING_MAX))
 
     def copy_counts(self) -> tuple[int, ...]:
         """Return all numbers of copies in use: those that buckets ask for, and the default."""
-        return tuple(sorted(self.keeper.buckets.copy_counts(self.view.ring.copies)))
+        return tuple(sorted(self.records.buckets.copy_counts(self.view.ring.copies)))
 
 
 @attrs.define(eq=False)
@@ -98,7 +96,7 @@ class PartitionSync:
     _after: bytes = b""
     """The index key up to which the keys of the present leaves are listed."""
 
-    _keys: deque[Key] = attrs.field(factory=deque)
+    _keys: deque[RecordId] = attrs.field(factory=deque)
     """Keys that differed and have to be compared again."""
 
     async def step(self, now: float) -> bool:
@@ -126,7 +124,7 @@ class PartitionSync:
 
     async def _descend(self) -> list[int]:
         """Follow the trees down from the root, and return the leaves that differ."""
-        merkle_index = self.context.keeper.merkle_index
+        merkle_index = self.context.records.merkle_index
         shape, nodes = merkle_index.shape, [0]
         for level in range(shape.depth):
             op = peer_messages.TreeLevel(self.copies, self.partition, level, tuple(nodes))
@@ -141,7 +139,7 @@ class PartitionSync:
                 raise PeerBroke(self.peer, str(error)) from error
         return nodes
 
-    async def _list(self) -> list[Key]:
+    async def _list(self) -> list[RecordId]:
         """Return the next keys that differ, from up to `leaves_at_once` leaves."""
         assert self._leaves is not None
         leaves = self._leaves[: self.leaves_at_once]
@@ -149,10 +147,13 @@ class PartitionSync:
         reply = await self._replica.call(op)
         if not isinstance(reply, peer_messages.TreeKeysReply):
             raise PeerBroke(self.peer, "did not answer with keys")
-        keeper = self.context.keeper
-        mine, my_last = keeper.listing(self.copies, self.partition, leaves, self._after)
-        theirs = {key_index.index_row(inc, key): (inc, key, mark) for inc, key, mark in reply.keys}
-        self.context.tally.listed += len(mine) + len(theirs)
+        records = self.context.records
+        mine, my_last = self.context.trees.listing(self.copies, self.partition, leaves, self._after)
+        theirs = {
+            key_index.index_row(bucket_id, key): (bucket_id, key, fingerprint)
+            for bucket_id, key, fingerprint in reply.keys
+        }
+        self.context.counters.listed += len(mine) + len(theirs)
         # Each node lists only so many keys at a time. Compare up to where both lists are complete.
         ends = [last for last in (my_last, reply.last) if last]
         horizon = min(ends) if ends else b""
@@ -162,19 +163,19 @@ class PartitionSync:
             del self._leaves[: self.leaves_at_once]
         self._after = horizon
         differing = []
-        for place in sorted({*mine, *theirs}):
-            if horizon and place > horizon:
+        for row in sorted({*mine, *theirs}):
+            if horizon and row > horizon:
                 break
-            ours, other = mine.get(place), theirs.get(place)
+            ours, other = mine.get(row), theirs.get(row)
             # Only the peer has this key. If its bucket is deleted here, there is nothing to repair.
             if ours is None and other is not None:
-                if other[0] in keeper.buckets.by_id:
+                if other[0] in records.buckets.by_id:
                     differing.append((other[0], other[1]))
             elif ours is not None and (other is None or other[2] != ours.fingerprint):
                 differing.append((ours.bucket_id, ours.key))
         return differing
 
-    async def _mend_all(self, keys: list[Key]) -> None:
+    async def _mend_all(self, keys: list[RecordId]) -> None:
         """Repair some keys at the same time. Raises the peer's error if the peer itself failed."""
         slots = self.context.slots
         calls = [slots.run(self._mend_held, key) for key in keys]
@@ -203,18 +204,18 @@ class PartitionSync:
         if lost is not None:
             raise lost
 
-    async def _mend_held(self, key: Key) -> None:
-        with self.context.in_flight.work():
+    async def _mend_held(self, key: RecordId) -> None:
+        with self.context.records.in_flight.work():
             await self._mend(*key)
 
     async def _mend(self, bucket_id: bytes, key: bytes) -> None:
         """Give both nodes the merge of their two records of a key, if these still differ."""
-        records, view, peer = self.context.keeper.records, self.context.view, self._replica
-        bucket = self.context.keeper.buckets.by_id.get(bucket_id)
+        records, view, peer = self.context.records, self.context.view, self._replica
+        bucket = self.context.records.buckets.by_id.get(bucket_id)
         if bucket is None:
             return
         latest = bucket.properties.conflicts == "latest"
-        self.context.tally.read += 1
+        self.context.counters.read += 1
         reply = await peer.call(peer_messages.Inspect(bucket_id, key))
         if not isinstance(reply, peer_messages.InspectReply):
             raise PeerBroke(self.peer, "did not answer with a record")
@@ -234,7 +235,7 @@ class PartitionSync:
             await records.load([(bucket_id, key)])
             mine = records.read_owned_and_held(bucket_id, key)[0]
             await deliver_record(view, peer, peer_messages.Merge(bucket_id, key, mine, latest))
-        self.context.tally.repaired += 1
+        self.context.counters.repaired += 1
 
 
 def _is_short(record: Record) -> bool:

@@ -122,7 +122,7 @@ class Scrubber(Task):
     _written_down: float = 0.0
     """Time when the position was last stored."""
 
-    _done: int = 0
+    bytes_read: int = 0
     _in_pass: int = 0
     """Bytes read by this process, and in this pass."""
 
@@ -136,13 +136,6 @@ class Scrubber(Task):
         self._repair = RowRepair(self.records)
         self._audit = ChunkAudit(self.records, self.corruption_repair)
         self._position = scrub_position(self.records.engine.view())
-
-    def bytes_verified(self) -> tuple[int, int]:
-        """Return the bytes read by this process, and about how many are left of this pass."""
-        if not self._under_way:
-            return self._done, 0
-        _, size = self.records.totals()
-        return self._done, max(size - self._in_pass, 0)
 
     async def step(self) -> bool:
         """Do a step of the audit of the chunks if one is due, otherwise a step of the pass."""
@@ -172,7 +165,7 @@ class Scrubber(Task):
             used = await self._stretch()
             held_up += used if in_rows else 0
             self._credit -= max(used, self._cost_of(self.clock.seconds() - began, rate))
-            self._done += used
+            self.bytes_read += used
             self._in_pass += used
             if self._position == START:
                 await self._finish()
@@ -276,11 +269,11 @@ class Scrubber(Task):
     async def _bodies(self) -> int:
         """Delete bodies that no record names. A corrupt record may have left them."""
         records, after = self.records, self._position.key
-        places, unnamed = await records.preloader.call(partial(_look_at_bodies, records, after))
-        if len(places) < ROWS_MAX:
+        body_rows, unnamed = await records.preloader.call(partial(_look_at_bodies, records, after))
+        if len(body_rows) < ROWS_MAX:
             self._next_part()
         else:
-            self._position = ScrubPosition(BODIES, b"", places[-1])
+            self._position = ScrubPosition(BODIES, b"", body_rows[-1])
         if unnamed:
             log.info("Deleting {n} small bodies that no record refers to", n=len(unnamed))
             await self._repair.delete_unnamed(unnamed)
@@ -378,16 +371,16 @@ def _look_at_bodies(records: RecordStore, after: bytes) -> tuple[list[bytes], li
     """Return the row keys of the next bodies, and those that no record names. Any thread may call
     this."""
     view, before = records.engine.view(), pages_read()
-    places = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
+    body_rows = list(islice(view.keys(bodies.BODIES, after + b"\x00"), ROWS_MAX))
     if pages_read() > before:
-        _give_back(records, places)
-    return places, [place for place in places if not bodies.is_named(view, place)]
+        _give_back(records, body_rows)
+    return body_rows, [body_row for body_row in body_rows if not bodies.is_named(view, body_row)]
 
 
-def _give_back(records: RecordStore, places: Sequence[bytes]) -> None:
+def _give_back(records: RecordStore, body_rows: Sequence[bytes]) -> None:
     """Give back the memory of bodies that only the scrub has read.
 
     Otherwise they take the place of pages that clients use.
     """
-    for place in places:
-        records.engine.give_back(bodies.BODIES, place)
+    for body_row in body_rows:
+        records.engine.give_back(bodies.BODIES, body_row)

@@ -96,7 +96,7 @@ class TombstoneCollector(Task):
     waits_for: str = ""
     """The reason why tombstones cannot be deleted at the moment, or ""."""
 
-    reaped: int = 0
+    purged: int = 0
     """Tombstones that this node has had deleted everywhere."""
     _after: bytes = b""
 
@@ -116,7 +116,7 @@ class TombstoneCollector(Task):
             self._note(f"{who} must be up, because all members have to agree")
             return False
         await self._load()
-        batch = self._gather()
+        batch = self._next_batch()
         if not batch:
             return False
         try:
@@ -129,7 +129,7 @@ class TombstoneCollector(Task):
 
     def progress(self) -> tuple[int, int]:
         """Return how many tombstones this process had deleted, and how many this node still has."""
-        return self.reaped, self.pending()
+        return self.purged, self.pending()
 
     def pending(self) -> int:
         """Return how many tombstones this node holds as an owner."""
@@ -143,7 +143,7 @@ class TombstoneCollector(Task):
         return sorted(names)
 
     async def _load(self) -> None:
-        """Bring the records that `_gather` looks at into memory, if the disk is slow."""
+        """Bring the records that `_next_batch` looks at into memory, if the disk is slow."""
         if self.records.preloader.is_needed:
             view = self.records.engine.view()
             rows = islice(tombstone_index.walk(view, self._after), ROWS)
@@ -151,7 +151,7 @@ class TombstoneCollector(Task):
             del view, rows
             await self.records.load(keys, whole=False)
 
-    def _gather(self) -> list[PurgeCandidate]:
+    def _next_batch(self) -> list[PurgeCandidate]:
         """Return the next tombstones of keys whose first owner is this node."""
         ring, view, found = self.view.ring, self.records.engine.view(), []
         after, self._after = self._after, b""
@@ -160,13 +160,13 @@ class TombstoneCollector(Task):
                 partition = ring.partition(bucket_id, key)
                 owners = ring.owners(partition, self.records.merkle_index.copies_of(bucket_id))
                 if owners[:1] == (self.view.name,):
-                    found += self._grave(view, where, bucket_id, key)
+                    found += self._candidate(view, where, bucket_id, key)
             if len(found) >= BATCH or seen >= ROWS:
                 self._after = where
                 break
         return found
 
-    def _grave(
+    def _candidate(
         self, view: View, where: bytes, bucket_id: bytes, key: bytes
     ) -> list[PurgeCandidate]:
         """Return the key with its fingerprint, as a list of one, or an empty list.
@@ -198,10 +198,10 @@ class TombstoneCollector(Task):
         """Return the tombstones that a first round has settled. They go in a second one."""
         view = self.records.engine.view()
         return [
-            grave
-            for bucket_id, key, mark in batch
-            for grave in self._grave(view, index_row(bucket_id, key), bucket_id, key)
-            if grave[2] != mark
+            candidate
+            for bucket_id, key, before in batch
+            for candidate in self._candidate(view, index_row(bucket_id, key), bucket_id, key)
+            if candidate[2] != before
         ]
 
     async def _purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
@@ -220,7 +220,7 @@ class TombstoneCollector(Task):
             return 0
         gone = await self._purge(names, control_messages.TombstonePurge(me, number, tuple(batch)))
         self._note("")
-        self.reaped += gone
+        self.purged += gone
         log.debug("{n} tombstones were deleted on all members", n=gone)
         return gone
 
@@ -233,20 +233,20 @@ class TombstoneCollector(Task):
         reply = await self._ask_to_drain(name, ring, 0)
         for _ in range(2):
             fence = reply.fence
-            mark, polls = reply.mark, 0
-            reply = await self._ask_to_drain(name, ring, mark)
+            moment, polls = reply.mark, 0
+            reply = await self._ask_to_drain(name, ring, moment)
             while not reply.ended:
                 polls += 1
                 if polls > POLLS_MAX:
                     raise NotReady(f"{name} has requests in progress that do not end.")
                 await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
-                reply = await self._ask_to_drain(name, ring, mark)
+                reply = await self._ask_to_drain(name, ring, moment)
         return fence
 
     async def _ask_to_drain(
-        self, name: str, ring: str, mark: int
+        self, name: str, ring: str, moment: int
     ) -> control_messages.TombstoneDrainReply:
-        reply = await self.view.replica(name).call(control_messages.TombstoneDrain(ring, mark))
+        reply = await self.view.replica(name).call(control_messages.TombstoneDrain(ring, moment))
         if not isinstance(reply, control_messages.TombstoneDrainReply):
             raise PeerBroke(name, "did not say whether its earlier requests have ended")
         return reply
@@ -287,4 +287,4 @@ def _agreed(batch: list[PurgeCandidate], answers: list[tuple[bool, ...]]) -> lis
     """Return those of the batch that every member agreed to."""
     if any(len(yes) != len(batch) for yes in answers):
         return []
-    return [grave for i, grave in enumerate(batch) if all(yes[i] for yes in answers)]
+    return [candidate for i, candidate in enumerate(batch) if all(yes[i] for yes in answers)]

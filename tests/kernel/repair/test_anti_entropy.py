@@ -195,16 +195,16 @@ def test_a_write_in_progress_is_not_reported_as_a_difference() -> None:
     for _ in range(6):
         for node in cluster.nodes.values():
             cluster.run(node.repair.step())
-    assert sum(node.repair.partitions_differing for node in cluster.nodes.values()) > 0
+    assert sum(len(node.repair._found) for node in cluster.nodes.values()) > 0
     for node in cluster.nodes.values():
-        assert not [p for p in node.repair.reports() if p["differing"]]
+        assert not [p for p in list(node.repair.iter_reports()) if p["differing"]]
     record = cluster.nodes["n1"].owned("k")
     bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
     for name in ("n2", "n3"):
         cluster.wait(cluster.nodes[name].records.merge(bucket_id, b"k", record))
     cluster.compare_all()
     assert tally(cluster, "repaired") == 0
-    told = [p for p in cluster.nodes["n1"].repair.reports() if p["differing"]]
+    told = [p for p in list(cluster.nodes["n1"].repair.iter_reports()) if p["differing"]]
     assert told == []
 
 
@@ -326,7 +326,7 @@ def test_an_unreadable_record_does_not_stop_other_repairs() -> None:
     cluster.compare_all()
     bucket_id = node.buckets.get("b").bucket_id
     partition = cluster.ring.partition(bucket_id, b"bad")
-    told = {p["id"]: p["differing"] for p in node.repair.reports() if p["differing"]}
+    told = {p["id"]: p["differing"] for p in list(node.repair.iter_reports()) if p["differing"]}
     assert list(told) == [partition]
 
 
@@ -389,12 +389,12 @@ def test_keys_of_deleted_buckets_are_not_copied() -> None:
 def test_the_report_tells_when_each_partition_was_last_equal() -> None:
     """It also lists the owners of each partition and the number of keys that differ."""
     cluster = TestCluster(3)
-    told = cluster.nodes["n1"].repair.reports()
+    told = list(cluster.nodes["n1"].repair.iter_reports())
     assert [p["id"] for p in told] == list(range(cluster.ring.partitions))
     assert {p["last_equal"] for p in told} == {None}
     cluster.compare_all()
     first = cluster.wall()
-    told = cluster.nodes["n1"].repair.reports()
+    told = list(cluster.nodes["n1"].repair.iter_reports())
     assert all(first - 60 < p["last_equal"] <= first for p in told)
     assert all(p["owners"] == list(cluster.ring.owners(p["id"], 3)) for p in told)
     cluster.pass_time(1000)
@@ -410,7 +410,7 @@ def test_the_report_tells_when_each_partition_was_last_equal() -> None:
     bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
     partition = cluster.ring.partition(bucket_id, b"k")
     cluster.compare_all()
-    reports = {p["id"]: p for p in cluster.nodes["n1"].repair.reports()}
+    reports = {p["id"]: p for p in list(cluster.nodes["n1"].repair.iter_reports())}
     assert reports[partition]["last_equal"] <= first
     assert [p for p in reports if reports[p]["differing"]] == [partition]
     exchanged = cluster.nodes["n1"].keeper.last_compared(bucket_id, b"k")

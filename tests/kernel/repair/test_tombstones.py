@@ -258,7 +258,7 @@ def test_a_delete_of_an_unknown_key_leaves_no_record_and_equal_trees() -> None:
     assert left(cluster) == [0, 0, 0]
     cluster.put("n1", "never")
     cluster.compare_all()
-    assert all(not node.repair.reports()[0]["differing"] for node in cluster.nodes.values())
+    assert all(not next(node.repair.iter_reports())["differing"] for node in cluster.nodes.values())
 
 
 def test_a_merge_into_a_deleted_bucket_stores_nothing() -> None:

@@ -32,13 +32,13 @@ class LogRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     files: tuple[bytes, ...] = ()
     minor: tuple[int, ...] = ()
-    """The places in `files` of those whose change is minor."""
+    """The indexes in `files` of those whose change is minor."""
 
     pulled: tuple[int, ...] = ()
-    """The places of those that the member has fetched with a partition from its other owners."""
+    """The indexes of those that the member has fetched with a partition from its other owners."""
 
     void: tuple[int, ...] = ()
-    """The places of those for which `is_void` holds."""
+    """The indexes of those for which `is_void` holds."""
 
 
 class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):

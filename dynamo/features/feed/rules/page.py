@@ -181,7 +181,7 @@ class PageWork:
         """Take what was found of those files. If one is missing, its members wait at it."""
         self._findings.update(findings)
         taken, self._taken = self._taken, []
-        for place, step in enumerate(taken):
+        for at, step in enumerate(taken):
             if step.member in self._unread:
                 continue
             finding = self._findings.get(step.file)
@@ -190,7 +190,7 @@ class PageWork:
             if finding is None or not (self._is_ahead or self._is_heard(step, finding)):
                 self._unread[step.member] = step
             elif not self._report(step, finding.state):
-                self._steps.extendleft(reversed(taken[place:]))
+                self._steps.extendleft(reversed(taken[at:]))
                 return
 
     def _is_heard(self, step: _Step, finding: FileFinding) -> bool:

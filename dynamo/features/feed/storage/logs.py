@@ -183,17 +183,17 @@ def read_log(
         if last != row.previous and not first <= last < number:
             return None
         were_pulled, were_void = set(row.pulled), set(row.void)
-        for place in range(max(last + 1 - first, 0), len(row.files)):
-            file, is_minor = row.files[place], place in row.minor
+        for at in range(max(last + 1 - first, 0), len(row.files)):
+            file, is_minor = row.files[at], at in row.minor
             if file.startswith(scope.prefix) and (scope.with_minor or not is_minor):
-                entries.append((first + place, file, is_minor))
-                if place in were_pulled:
-                    pulled.append(first + place)
-                if place in were_void:
-                    void.append(first + place)
+                entries.append((first + at, file, is_minor))
+                if at in were_pulled:
+                    pulled.append(first + at)
+                if at in were_void:
+                    void.append(first + at)
             scanned += 1
             if len(entries) >= limit or scanned >= SCANNED_MAX:
-                return excerpt(first + place)
+                return excerpt(first + at)
         last = number
     return excerpt(last) if last == end else None
 

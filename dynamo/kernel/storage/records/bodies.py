@@ -83,8 +83,8 @@ def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record)
             raise ValueError(f"The content of version {version.id} is missing.")
         elif len(version.body) > INLINE_BYTES_MAX:
             at = _head_bytes(len(version.body))
-            place = _row(table, row, version)
-            txn.put(BODIES, place, BODY.seal(place, version.body[at:]))
+            body_row = _row(table, row, version)
+            txn.put(BODIES, body_row, BODY.seal(body_row, version.body[at:]))
             version = replace(version, body=version.body[:at], stripped=True)
         versions.append(version)
     for version in before.values():
@@ -102,11 +102,13 @@ def join(view: View, table: str, row: bytes, record: Record) -> Record:
     versions = []
     for version in record.versions:
         if version.stripped:
-            place = _row(table, row, version)
-            data = view.get(BODIES, place)
+            body_row = _row(table, row, version)
+            data = view.get(BODIES, body_row)
             if data is None:
                 raise Corrupt(f"The body of version {version.id} is missing.")
-            version = replace(version, body=version.body + BODY.unseal(place, data), stripped=False)
+            version = replace(
+                version, body=version.body + BODY.unseal(body_row, data), stripped=False
+            )
         versions.append(version)
     return Record(record.context, tuple(versions), record.replaced)
 
@@ -145,17 +147,17 @@ def delete_bodies(txn: Transaction, table: str, row: bytes, record: Record) -> N
             txn.delete(BODIES, _row(table, row, version))
 
 
-def record_of(place: bytes) -> tuple[str, bytes]:
+def record_of(body_row: bytes) -> tuple[str, bytes]:
     """Return the table, or "" for none, and the row of the record that a body belongs to."""
-    return _TABLE_OF.get(place[_HEAD - 1 : _HEAD], ""), place[_HEAD:]
+    return _TABLE_OF.get(body_row[_HEAD - 1 : _HEAD], ""), body_row[_HEAD:]
 
 
-def is_named(view: View, place: bytes) -> bool:
-    """Return False if no record needs the body with the row key `place`.
+def is_named(view: View, body_row: bytes) -> bool:
+    """Return False if no record needs the body with the row key `body_row`.
 
     While the row of the record is corrupt, the answer is True.
     """
-    table, row = record_of(place)
+    table, row = record_of(body_row)
     data = view.get(table, row) if table else None
     if data is None:
         return False
@@ -163,7 +165,7 @@ def is_named(view: View, place: bytes) -> bool:
         record = RECORD_ROWS[table].decode(row, data)
     except Corrupt:
         return True
-    return any(v.stripped and _row(table, row, v) == place for v in record.versions)
+    return any(v.stripped and _row(table, row, v) == body_row for v in record.versions)
 
 
 def _row(table: str, row: bytes, version: Version) -> bytes:

@@ -16,6 +16,7 @@ import struct
 from collections.abc import Iterable, Mapping
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs, record_rows
@@ -72,10 +73,10 @@ class HintStore:
         """Return up to `limit` hints for `target` after the row `after`, each with its row key."""
         base = target_id(target)
         found = []
-        for place, data in view.scan(HINTS, max(base, after + b"\x00"), after_prefix(base)):
-            hint = _hint(place, data)
+        for row, data in view.scan(HINTS, max(base, after + b"\x00"), after_prefix(base)):
+            hint = _hint(row, data)
             if hint is not None:
-                found.append((place, hint))
+                found.append((row, hint))
             if len(found) >= limit:
                 break
         return found
@@ -146,13 +147,13 @@ def delete_hints(
         if has_hint_for(txn, others, hint.bucket_id, hint.key):
             continue
         # This was the last hint for the key, so nobody needs the held record any more.
-        place = hint.bucket_id, hint.key
-        copy = record_rows.look(txn, HELD, *place)
+        record_id = hint.bucket_id, hint.key
+        copy = record_rows.look(txn, HELD, *record_id)
         # The repair of a corrupt row may have left an empty record, which has to go too.
         if copy is not record_rows.NOTHING:
-            record_rows.note_damage(txn, effects, HELD, *place, copy)
+            record_rows.note_damage(txn, effects, HELD, *record_id, copy)
             actor_epochs.note_departure(txn, actor, copy.record)
-            record_rows.delete_record(txn, effects, HELD, *place, copy)
+            record_rows.delete_record(txn, effects, HELD, *record_id, copy)
 
 
 def all_targets(view: View, but: str = "") -> list[bytes]:
@@ -179,7 +180,7 @@ def corrupt_hints(view: View, after: bytes, limit: int) -> tuple[list[bytes], by
     return found, b""
 
 
-def place_of(row: bytes, data: bytes) -> tuple[bytes, bytes] | None:
+def record_id_of(row: bytes, data: bytes) -> RecordId | None:
     """Return the bucket id and the key that a hint is about, or None if it is corrupt."""
     hint = _hint(row, data)
     return None if hint is None else (hint.bucket_id, hint.key)

@@ -50,8 +50,9 @@ def can_purge(
     def job(txn: Transaction, effects: CommitEffects) -> list[bool]:
         targets = hints.all_targets(txn)
         return [
-            not records.buckets.expects_files(grave[0]) and _is_clean(txn, targets, grave, wall_ms)
-            for grave in asked
+            not records.buckets.expects_files(candidate[0])
+            and _is_clean(txn, targets, candidate, wall_ms)
+            for candidate in asked
         ]
 
     return records.submit(job, frees_space=True)
@@ -68,12 +69,12 @@ def purge_tombstones(
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         targets = hints.all_targets(txn)
-        buried = 0
-        for grave in asked:
-            bucket_id, key, _ = grave
+        purged = 0
+        for candidate in asked:
+            bucket_id, key, _ = candidate
             kept = record_rows.look(txn, RECORDS, bucket_id, key)
             old = kept.record
-            if not old.is_purgeable() or not _is_clean(txn, targets, grave, None):
+            if not old.is_purgeable() or not _is_clean(txn, targets, candidate, None):
                 continue
             if needs_settling(key, old):
                 put_record(txn, effects, RECORDS, bucket_id, key, old, old.settled())
@@ -83,8 +84,8 @@ def purge_tombstones(
                 delete_record(txn, effects, RECORDS, bucket_id, key, kept)
             else:
                 put_record(txn, effects, RECORDS, bucket_id, key, old, old.trimmed())
-            buried += 1
-        return buried
+            purged += 1
+        return purged
 
     return records.submit(job, frees_space=True)
 
@@ -100,10 +101,10 @@ def needs_settling(key: bytes, record: Record) -> bool:
 
 
 def _is_clean(
-    txn: Transaction, targets: Sequence[bytes], grave: PurgeCandidate, wall_ms: int | None
+    txn: Transaction, targets: Sequence[bytes], candidate: PurgeCandidate, wall_ms: int | None
 ) -> bool:
     """Return True if this node has exactly this tombstone, or nothing, and no hint for the key."""
-    bucket_id, key, mark = grave
+    bucket_id, key, expected = candidate
     if proposal_rows.has_proposal(txn, bucket_id, key):
         return False  # Without the tombstone, it could be completed once more.
     kept = record_rows.look(txn, RECORDS, bucket_id, key)
@@ -113,7 +114,7 @@ def _is_clean(
     if record.has_history() or record.versions:
         if not record.is_purgeable():
             return False
-        if fingerprint(key_index.index_row(bucket_id, key), record) != mark:
+        if fingerprint(key_index.index_row(bucket_id, key), record) != expected:
             return False
         if wall_ms is not None and any(wall_ms_of(v.stamp) > wall_ms for v in record.versions):
             return False
@@ -135,12 +136,12 @@ def purge_unowned(records: RecordStore, actor: str, shown: Sequence[Shown]) -> D
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         dropped = 0
-        for bucket_id, key, mark in shown:
+        for bucket_id, key, expected in shown:
             kept = record_rows.look(txn, RECORDS, bucket_id, key)
             old = kept.record
             if kept.is_corrupt or not old.has_history():
                 continue
-            if fingerprint(key_index.index_row(bucket_id, key), old) != mark:
+            if fingerprint(key_index.index_row(bucket_id, key), old) != expected:
                 continue
             actor_epochs.note_departure(txn, actor, old)
             delete_record(txn, effects, RECORDS, bucket_id, key, kept)

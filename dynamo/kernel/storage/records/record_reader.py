@@ -21,7 +21,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, StorageFault
-from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.preloader import NOTED_S, Preloader
@@ -34,9 +34,6 @@ from dynamo.kernel.storage.row_codec import RECORD_ROWS
 
 CORRUPT_ROW = b"\x00"
 """Sent in place of a record whose body is corrupt. No row has this format."""
-
-Place = tuple[bytes, bytes]
-"""Bucket id and key."""
 
 T = TypeVar("T")
 
@@ -128,7 +125,7 @@ class RecordReader:
             return loaded.addCallback(lambda _: self._read_for(bucket_id, key, whole, replaces))
         return self._read_for(bucket_id, key, whole, replaces)
 
-    def when_loaded(self, wanted: Sequence[Place], answer: Callable[[], T]) -> T | Deferred[T]:
+    def when_loaded(self, wanted: Sequence[RecordId], answer: Callable[[], T]) -> T | Deferred[T]:
         """Call `answer`, which reads records without their content, as soon as that is quick."""
         if self._would_wait(*wanted[0], False):
             return self.load(wanted, whole=False).addCallback(lambda _: answer())
@@ -168,8 +165,10 @@ class RecordReader:
             record = load_row(self.engine.view(), RECORDS, row, key)
         except Corrupt:
             return None  # An ordinary read reports this.
-        places = [place for place, _ in bodies.stored_apart(RECORDS, row, record)]
-        number = max([self.engine.begin_read(bodies.BODIES, place) for place in places], default=0)
+        body_rows = [body_row for body_row, _ in bodies.stored_apart(RECORDS, row, record)]
+        number = max(
+            [self.engine.begin_read(bodies.BODIES, body_row) for body_row in body_rows], default=0
+        )
         now = preloader.seconds()
         if now - began > NOTED_S:
             preloader.note_read(began)  # Pages of the index were missing.
@@ -196,8 +195,8 @@ class RecordReader:
                 record = load_row(view, table, row, key)
             except Corrupt:
                 continue  # The caller reports this when it reads the record.
-            for place, size in bodies.stored_apart(table, row, record):
-                if not self.engine.has_loaded(bodies.BODIES, place, size):
+            for body_row, size in bodies.stored_apart(table, row, record):
+                if not self.engine.has_loaded(bodies.BODIES, body_row, size):
                     return True
         return False
 
@@ -348,7 +347,7 @@ class RecordReader:
     # Loads in another thread. Background work, which reads what is seldom used, always does this.
 
     def load(
-        self, wanted: Iterable[Place], *, whole: bool = True, bytes_max: int = 0
+        self, wanted: Iterable[RecordId], *, whole: bool = True, bytes_max: int = 0
     ) -> Deferred[None]:
         """Read the records of some keys in another thread, so that they are in memory afterwards.
 
@@ -388,8 +387,8 @@ class RecordReader:
         for table in self._tables():
             record = self.preloader.read_index(partial(load_row, view, table, row, key))
             size += sum(version.size for version in record.versions)
-            for place, _ in bodies.stored_apart(table, row, record) if whole else ():
-                self.engine.load(bodies.BODIES, place)
+            for body_row, _ in bodies.stored_apart(table, row, record) if whole else ():
+                self.engine.load(bodies.BODIES, body_row)
         return size
 
     def _tables(self) -> Sequence[str]:

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredLock, succeed
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, NoSuchBucket
-from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
+from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, Version, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
 from dynamo.kernel.storage.disk.chunks import Chunks
@@ -104,7 +104,7 @@ class RecordStore(RecordReader):
     kept_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
     """Called when chunks may have been kept for one of the `uses`."""
 
-    crowded: dict[tuple[bytes, bytes], int] = attrs.field(factory=dict)
+    crowded: dict[RecordId, int] = attrs.field(factory=dict)
     """The bucket id and key of owned records with many versions, and how many they have. Records
     that did not change since the start are not included."""
 
@@ -301,7 +301,7 @@ class RecordStore(RecordReader):
         return Deferred.fromCoroutine(self._discard(digests))
 
     async def _discard(self, digests: Sequence[bytes]) -> None:
-        for some in unused_chunks.in_turns(digests):
+        for some in unused_chunks.in_groups(digests):
             if self.committer.is_closing:
                 return  # After the next start, `ChunkSweep` deletes the others.
             job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some)
@@ -351,7 +351,7 @@ class RecordStore(RecordReader):
 
     def submit_versions(
         self,
-        place: tuple[bytes, bytes],
+        record_id: RecordId,
         came: Sequence[Version],
         tables: Sequence[str],
         work: Callable[[Transaction, CommitEffects], T],
@@ -364,7 +364,7 @@ class RecordStore(RecordReader):
         deletes, they are also stored on a full disk.
         """
         if has_many_chunks(came):
-            return self.reference_jobs.store(place, came, tables, work, latest)
+            return self.reference_jobs.store(record_id, came, tables, work, latest)
         return self.submit(work, frees_space=all(map(_IS_DELETED, came)))
 
     def submit(

@@ -22,7 +22,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady
-from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.model.record import Record, RecordId, Version
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import Chunks
@@ -35,9 +35,6 @@ from dynamo.log import make_logger
 
 T = TypeVar("T")
 Work = Callable[[Transaction, CommitEffects], T]
-Place = tuple[bytes, bytes]
-"""Bucket id and key."""
-
 log = make_logger()
 
 
@@ -63,7 +60,7 @@ class ReferenceJobs:
     _left: list[int] = attrs.field(init=False)
     """The pending lists that an earlier process has left."""
 
-    _storing: dict[Place, DeferredLock] = attrs.field(factory=dict)
+    _storing: dict[RecordId, DeferredLock] = attrs.field(factory=dict)
     """The keys for which a record with many chunks is being stored."""
 
     _raising: DeferredLock = attrs.field(factory=DeferredLock)
@@ -75,7 +72,7 @@ class ReferenceJobs:
 
     def store(
         self,
-        place: Place,
+        record_id: RecordId,
         came: Sequence[Version],
         tables: Sequence[str],
         work: Work[T],
@@ -89,35 +86,38 @@ class ReferenceJobs:
         """
         # If the caller gives up, only `done` is cancelled, and the work goes on.
         done: Deferred[T] = Deferred()
-        read = partial(self._read, place, came, tables, latest)
-        Deferred.fromCoroutine(self._store(place, read, work)).chainDeferred(done)
+        read = partial(self._read, record_id, came, tables, latest)
+        Deferred.fromCoroutine(self._store(record_id, read, work)).chainDeferred(done)
         return done
 
     async def _store(
-        self, place: Place, read: Callable[[], tuple[ChunkLists, list[list[bytes]]]], work: Work[T]
+        self,
+        record_id: RecordId,
+        read: Callable[[], tuple[ChunkLists, list[list[bytes]]]],
+        work: Work[T],
     ) -> T:
-        since, turn = self.in_flight.enter(), self._storing.setdefault(place, DeferredLock())
-        await turn.acquire()
+        since, lock = self.in_flight.enter(), self._storing.setdefault(record_id, DeferredLock())
+        await lock.acquire()
         try:
             lists, groups = await self.preloader.call(read)
             if lists:
-                return await self._store_counted(place, lists, groups, work)
-            self.watches.key_touched(*place)
+                return await self._store_counted(record_id, lists, groups, work)
+            self.watches.key_touched(*record_id)
             return await self.submit(work, frees_space=False)
         finally:
-            turn.release()
-            if not turn.locked and self._storing.get(place) is turn:
-                del self._storing[place]
+            lock.release()
+            if not lock.locked and self._storing.get(record_id) is lock:
+                del self._storing[record_id]
             self.in_flight.leave(since)
 
     def _read(
-        self, place: Place, came: Sequence[Version], tables: Sequence[str], latest: bool
+        self, record_id: RecordId, came: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
         """Return the chunks to count, as lists and in groups. Any thread may call this."""
-        if place[0] in self.buckets.gone:
+        if record_id[0] in self.buckets.gone:
             return [], []
         view = self.engine.view()
-        kept = [record_rows.look(view, table, *place).record for table in tables]
+        kept = [record_rows.look(view, table, *record_id).record for table in tables]
         known = [chunks for record in kept for chunks in record.chunk_lists()]
         lists = [
             version.chunks
@@ -129,7 +129,7 @@ class ReferenceJobs:
         return lists, chunk_references.in_groups(lists)
 
     async def _store_counted(
-        self, place: Place, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
+        self, record_id: RecordId, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
     ) -> T:
         """Count the chunks for a pending list, and commit the job that takes its place."""
         number = await self.submit(
@@ -144,7 +144,7 @@ class ReferenceJobs:
         is_short = False
         try:
             await self._raise(number, groups)
-            self.watches.key_touched(*place)
+            self.watches.key_touched(*record_id)
             return await self.submit(job, frees_space=False)
         except MissingChunks:
             is_short = True  # The sender brings the missing chunks next, so the others must stay.
@@ -180,17 +180,17 @@ class ReferenceJobs:
             return  # After the next start, `ChunkSweep` does it.
         for number in numbers:
             if chunk_references.has_list(self.engine.view(), number):
-                self._lower_in_turn(number, keeps_chunks).addErrback(_not_lowered)
+                self._lower_queued(number, keeps_chunks).addErrback(_not_lowered)
 
     async def release_left(self) -> bool:
         """Release a list that an earlier process has left. Return False if there is none."""
         if not self._left:
             return False
-        await self._lower_in_turn(self._left[-1])
+        await self._lower_queued(self._left[-1])
         self._left.pop()
         return True
 
-    def _lower_in_turn(self, number: int, keeps_chunks: bool = False) -> Deferred[None]:
+    def _lower_queued(self, number: int, keeps_chunks: bool = False) -> Deferred[None]:
         return self._lowering.run(self._lower, number, keeps_chunks)
 
     async def _lower(self, number: int, keeps_chunks: bool) -> None:

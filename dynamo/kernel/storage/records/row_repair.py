@@ -124,19 +124,19 @@ class RowRepair:
 
         return self.records.submit(job, frees_space=True)
 
-    def delete_unnamed(self, places: Sequence[bytes]) -> Deferred[None]:
-        """Delete the bodies with the row keys `places`, unless a record names them."""
+    def delete_unnamed(self, body_rows: Sequence[bytes]) -> Deferred[None]:
+        """Delete the bodies with the row keys `body_rows`, unless a record names them."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
-            for place in places:
-                if not bodies.is_named(txn, place):
-                    txn.delete(bodies.BODIES, place)
+            for body_row in body_rows:
+                if not bodies.is_named(txn, body_row):
+                    txn.delete(bodies.BODIES, body_row)
 
         return self.records.submit(job, frees_space=True)
 
-    def write_down(self, place: ScrubPosition) -> Deferred[None]:
+    def write_down(self, position: ScrubPosition) -> Deferred[None]:
         """Store the position of the scrub."""
-        data = SCRUB_POSITION.encode(place)
+        data = SCRUB_POSITION.encode(position)
         return self.records.submit(
             lambda txn, effects: write_fact(txn, SCRUBBING, data),
             frees_space=True,

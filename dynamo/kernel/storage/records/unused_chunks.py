@@ -22,7 +22,7 @@ DELETED_AT_ONCE = 8
 """Chunks that are deleted between two commits."""
 
 
-def in_turns(digests: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+def in_groups(digests: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     """Yield the chunks in groups that are small enough to be deleted between two commits."""
     for at in range(0, len(digests), DELETED_AT_ONCE):
         yield digests[at : at + DELETED_AT_ONCE]
@@ -59,4 +59,4 @@ async def set_aside_unused(
             chunks.set_aside(digest)
         return len(unused)
 
-    return sum([await run_between_commits(partial(move, some)) for some in in_turns(digests)])
+    return sum([await run_between_commits(partial(move, some)) for some in in_groups(digests)])

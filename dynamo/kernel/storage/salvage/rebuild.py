@@ -232,12 +232,16 @@ class Rebuild:
                 return
         txn.delete(PLACES, where)
 
-    def _check_body(self, txn: Transaction, place: bytes, data: bytes) -> None:
+    def _check_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
         """Learn the name of a missing record from its body, unless that is a stray."""
-        table, row = bodies.record_of(place)
+        table, row = bodies.record_of(body_row)
         bucket_id, key = row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :]
         is_named = table == "records" and bucket_id in self._buckets and self._is_in_gap(table, row)
-        if is_named and txn.get(table, row) is None and not self._is_in_gap(bodies.BODIES, place):
+        if (
+            is_named
+            and txn.get(table, row) is None
+            and not self._is_in_gap(bodies.BODIES, body_row)
+        ):
             self._lose(txn, bucket_id, key)
 
     def _lose(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
@@ -250,11 +254,11 @@ class Rebuild:
 
     def _check_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
         """Delete a hint if the name of its target is lost, or its record."""
-        place = hints.place_of(row, data)
-        is_needed = place is None  # The scrub finds the key of a corrupt hint.
+        record_id = hints.record_id_of(row, data)
+        is_needed = record_id is None  # The scrub finds the key of a corrupt hint.
         for table in RECORD_ROWS:
-            if place and txn.get(table, row_keys.row(*place)) is not None:
-                row_keys.mark(txn, table, *place)
+            if record_id and txn.get(table, row_keys.row(*record_id)) is not None:
+                row_keys.mark(txn, table, *record_id)
                 is_needed = True
         if not (is_needed and row.startswith(tuple(self._targets))):
             txn.delete(hints.HINTS, row)

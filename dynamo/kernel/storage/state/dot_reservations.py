@@ -63,7 +63,7 @@ class DotReserver:
 
     def reserve(
         self,
-        place: RecordId,
+        record_id: RecordId,
         write: bytes,
         context: Context | None,
         *,
@@ -79,20 +79,20 @@ class DotReserver:
         Raises `NoSuchBucket`, `Corrupt` or `Overloaded`. Raises `Disowned` if this node needs a new
         actor epoch. The caller then waits for `renew` and tries again.
         """
-        bucket_id, _ = place
+        bucket_id, _ = record_id
         if bucket_id in self.records.buckets.gone:
             raise NoSuchBucket(self.records.buckets.gone[bucket_id])
-        held, is_lost = self.records.read_replaced(*place, whole=False)
+        held, is_lost = self.records.read_replaced(*record_id, whole=False)
         min_counter, stamp = actor_epochs.min_dot(self.records.engine.view(), self.actor())
         known = held.merge(more or EMPTY, latest=latest)
         seen = context
         if seen is None:
-            seen = join_contexts(known.context, self.reservations.claims(place, write))
+            seen = join_contexts(known.context, self.reservations.claims(record_id, write))
         stamp = max([stamp, *(version.stamp for version in known.versions)])
         rest, made = known.without(seen, latest=latest), known.version_of(write)
         if made is not None or rest.versions:
             # Versions are published with their content.
-            known = self.records.read_replaced(*place)[0].merge(more or EMPTY, latest=latest)
+            known = self.records.read_replaced(*record_id)[0].merge(more or EMPTY, latest=latest)
             if made is not None and write:
                 # This request is late or repeated, so it must replace nothing more.
                 return ReserveReply(made.actor, made.counter, stamp, known)
@@ -102,7 +102,7 @@ class DotReserver:
             return ReserveReply("", 0, stamp, Record(replaced={write: known.replaced[write]}))
         if not write and not is_lost:
             return ReserveReply("", 0, stamp, rest)
-        dot = self._reserve_dot(place, write, held, context, min_counter)
+        dot = self._reserve_dot(record_id, write, held, context, min_counter)
         if not write:
             # Owners replace a lost record only by one with a history.
             return ReserveReply("", 0, stamp, rest.merge(Record(dict([dot]))))
@@ -110,7 +110,7 @@ class DotReserver:
 
     def _reserve_dot(
         self,
-        place: RecordId,
+        record_id: RecordId,
         write: bytes,
         held: Record,
         context: Context | None,
@@ -121,7 +121,7 @@ class DotReserver:
         if len(self.reservations) > OPEN_MAX // 2:
             self.renew()
         dot = self.reservations.reserve(
-            place,
+            record_id,
             write,
             held,
             context,
@@ -140,10 +140,10 @@ class DotReserver:
                 f"A request or record names version {last} of {actor}, which never existed."
             )
 
-    def settle(self, place: RecordId, held: Record) -> None:
+    def settle(self, record_id: RecordId, held: Record) -> None:
         """Forget the reservations of a key that its stored record `held` already contains."""
         if self.reservations:
-            self.reservations.close_known(place, held)
+            self.reservations.close_known(record_id, held)
 
     def close(self) -> Deferred[Any]:
         """Remove the marker if no dot is reserved. The next process then keeps this actor epoch."""
