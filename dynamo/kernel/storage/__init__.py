@@ -1,6 +1,11 @@
-"""The storage layer: everything that a node keeps on its disk.
+"""Everything that a node keeps on its disk.
 
-- `disk` stores bytes: an ordered key-value store (LMDB), chunk files, and group commit.
-- `records` stores versioned records and hints in it, with their indexes and counters.
-- `state` stores what the node knows about itself, the buckets and the layout.
+disk/         bytes: an ordered store (LMDB), chunk files, and group commit
+row_codec     the formats of rows, with their checksums
+facts         single values in table `meta`
+bucket_table  the states of all buckets
+records/      versioned records and hints, with their indexes and counts; seams for features
+state/        what the node knows of itself, the ring's layout and the protocol
+salvage/      the rebuild of a damaged store
+directory/    the checks of the data directory at a start
 """
