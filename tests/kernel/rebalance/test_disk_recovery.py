@@ -82,7 +82,7 @@ def test_the_rate_of_recovery_is_limited(monkeypatch: pytest.MonkeyPatch) -> Non
     assert node.disk_recovery.is_restoring()
     assert refill(cluster, node)
     assert cluster.clock.seconds() - began >= 300 / 50
-    assert (node.disk_recovery.is_restoring(), node.disk_recovery.partitions()) == (False, (0, 0))
+    assert (node.disk_recovery.is_restoring(), node.disk_recovery.progress()) == (False, (0, 0))
 
 
 def test_during_recovery_an_answer_depends_on_all_other_live_owners() -> None:
