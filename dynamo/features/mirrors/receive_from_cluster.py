@@ -35,7 +35,7 @@ from dynamo.features.object_lock.rules import (
     why_locked,
 )
 from dynamo.features.quotas.service import BucketFull, excess
-from dynamo.features.s3.multipart.stored_parts import find_parts, gather, join_chunks, remove_upload
+from dynamo.features.s3.multipart.stored_parts import find_parts, join_chunks, remove_upload
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.http.request_body import BufferedBody
@@ -51,6 +51,7 @@ from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, m
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
 from dynamo.kernel.model.record import Context, Version
 from dynamo.runtime.byte_source import ByteSource
+from dynamo.runtime.outcomes import results_in_batches
 
 UPLOADS_MAX = 1000
 """Uploads of one file among which that of a content is looked for."""
@@ -94,7 +95,7 @@ class OfferReceiver:
         """Return the reply to each offer."""
         if self.bucket.properties.conflicts != "latest":
             raise bad_offer("The bucket keeps siblings, so it takes no offers.")
-        replies = await gather(self._reply(offer) for offer in self.request.offers)
+        replies = await results_in_batches(self._reply(offer) for offer in self.request.offers)
         await self.coordinator.closing.require_open(self.bucket)
         return replies
 
@@ -258,7 +259,9 @@ class OfferReceiver:
         """Return the content that consists of the pieces of an upload."""
         coordinator, name = self.coordinator, self.bucket.name
         listed = await find_parts(coordinator, name, offer.key, upload_id)
-        found = await gather(coordinator.get(name, each.key, options=STRICT) for each in listed)
+        found = await results_in_batches(
+            coordinator.get(name, each.key, options=STRICT) for each in listed
+        )
         pieces = [version for each in found for version in each.record.siblings()]
         if sum(piece.size for piece in pieces) != offer.size:
             await remove_upload(coordinator, name, offer.key, upload_id)

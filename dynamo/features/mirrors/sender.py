@@ -30,9 +30,9 @@ from dynamo.features.mirrors.rules.problems import explain_holding, offer_ways_o
 from dynamo.features.mirrors.s3_client.labels import label_in
 from dynamo.features.mirrors.source_bucket import SyncTask, WantedFile
 from dynamo.features.mirrors.sync_to_s3 import AT_ONCE
-from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.kernel.wire.protocol import TWIN_TRIES
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import results_in_batches
 
 PAUSE_S, HURRIED_PAUSE_S = 60.0, 1.0
 """Seconds between two pages of an audit, and the same in the round that follows a start."""
@@ -210,7 +210,7 @@ class MirrorSender:
         decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
         for at in range(0, len(decided), AT_ONCE):
             some = decided[at : at + AT_ONCE]
-            done = await gather(self._carry_out(w, found[w.key], guard) for w in some)
+            done = await results_in_batches(self._carry_out(w, found[w.key], guard) for w in some)
             for wanted, mismatch in zip(some, done, strict=True):
                 found[wanted.key] = mismatch or Mismatch("different", is_mended=True)
         findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))

@@ -51,12 +51,12 @@ from dynamo.features.mirrors.source_bucket import (
     SyncTask,
     WantedFile,
 )
-from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.runtime.outcomes import results_in_batches
 
 UNASKED_BYTES_MAX = 16 * 1024
 """Size of the largest content that is sent before the receiver has asked for it."""
@@ -104,7 +104,7 @@ class ClusterSync:
 
     async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
         """Bring the copies of these files up to date, or compare them. Return what differed."""
-        read = await gather(self._read(wanted) for wanted in files)
+        read = await results_in_batches(self._read(wanted) for wanted in files)
         states = [(w, state) for w, some in zip(files, read, strict=True) for state in some]
         resends: list[_Resend] = []
         for at in range(0, len(states), OFFERS_MAX):
@@ -115,7 +115,9 @@ class ClusterSync:
                     "The other bucket has got a mirror, or lost it.", is_down=True
                 )
             pairs = zip(some, replies, strict=True)
-            made = await gather(self._for_one_file(s, self._weigh(w, s, r)) for (w, s), r in pairs)
+            made = await results_in_batches(
+                self._for_one_file(s, self._weigh(w, s, r)) for (w, s), r in pairs
+            )
             resends += [resend for resend in made if resend is not None and not self._is_trial]
         # Small files go together, and need not wait for large ones.
         together: list[_Resend] = []
@@ -260,7 +262,7 @@ class ClusterSync:
 
     async def _resend(self, resends: Sequence[_Resend]) -> None:
         """Offer states again, with their contents."""
-        made = await gather(
+        made = await results_in_batches(
             self._for_one_file(resend.state, self._full_offer(resend)) for resend in resends
         )
         ready = [each for each in made if each is not None]

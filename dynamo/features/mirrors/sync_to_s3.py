@@ -54,10 +54,10 @@ from dynamo.features.mirrors.source_bucket import (
     SyncTask,
     WantedFile,
 )
-from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.features.tags.rules import TAGS, tags_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.runtime.outcomes import results_in_batches
 
 ROUNDS_MAX = 4
 """Times that a file is written in a row. If it still differs, it waits for its next try."""
@@ -117,7 +117,7 @@ class S3Sync:
         """Bring the copies of these files up to date, or compare them. Return what differed."""
         found: list[Mismatch | None] = []
         for at in range(0, len(files), AT_ONCE):
-            found += await gather(map(self._copy_one, files[at : at + AT_ONCE]))
+            found += await results_in_batches(map(self._copy_one, files[at : at + AT_ONCE]))
         return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
 
     async def _copy_one(self, wanted: WantedFile) -> Mismatch | None:

@@ -24,7 +24,6 @@ from dynamo.features.s3.delete_conditions import (
     expected_by_headers,
 )
 from dynamo.features.s3.errors import S3Error, code_of, malformed_xml, not_implemented
-from dynamo.features.s3.multipart.stored_parts import gather
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.unsupported_headers import refuse_unsupported
@@ -39,6 +38,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import with_guard
 from dynamo.kernel.model.formats.versions import NULL, can_lock, is_delete_marker, is_id
 from dynamo.rest.parameters import read_attempt
+from dynamo.runtime.outcomes import results_in_batches
 
 DELETE_MAX = 1000
 """Objects that one request can delete."""
@@ -248,7 +248,7 @@ async def delete_many(store: S3Store, call: S3Call) -> Answer:
         store.locks.may_bypass(call),
     )
     missed: list[Exception] = []
-    elements = await gather(
+    elements = await results_in_batches(
         _delete_one(store, call, each, is_quiet, bypass, missed) for each in asked
     )
     if missed:

@@ -30,7 +30,7 @@ from dynamo.features.s3.multipart.pending import (
     store_for_upload,
 )
 from dynamo.features.s3.multipart.rights import require_going_on
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, gather, join_chunks, remove_upload
+from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, join_chunks, remove_upload
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
 from dynamo.features.s3.unsupported_headers import refuse_unsupported
@@ -48,6 +48,7 @@ from dynamo.kernel.model.formats.upload_names import list_key
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
 from dynamo.rest.parameters import read_attempt
 from dynamo.rest.reading.conditions import OF_WRITES
+from dynamo.runtime.outcomes import results_in_batches
 
 PART_BYTES_MIN = 5 * 1024 * 1024
 """Size that every part but the last must have."""
@@ -114,7 +115,7 @@ async def _join_parts(
 ) -> tuple[Version, str]:
     upload = await find_upload(store, call)
     require_customer_key(store, call, upload)
-    stored = await gather(_read_part(store, upload, each.number) for each in asked)
+    stored = await results_in_batches(_read_part(store, upload, each.number) for each in asked)
     parts = [
         _check_part(upload, each, part, is_last=each is asked[-1])
         for each, part in zip(asked, stored, strict=True)

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar
-
 from blake3 import blake3
-from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_left import to_the_end
@@ -14,14 +10,10 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
 from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
 from dynamo.kernel.model.record import Version
+from dynamo.runtime.outcomes import results_in_batches
 
 PARTS_MAX = 10_000
 _PAGE_MAX = 1000
-_AT_ONCE = 64
-"""Operations that `gather` runs at the same time."""
-
-
-T = TypeVar("T")
 
 
 async def find_parts(
@@ -95,16 +87,4 @@ async def _stored(coordinator: Coordinator, bucket: str, key: str, upload_id: st
 
 
 async def _delete_all(coordinator: Coordinator, bucket: str, keys: list[str]) -> None:
-    await gather(coordinator.delete(bucket, each, options=STRICT) for each in keys)
-
-
-async def gather(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Await all of `work`, `_AT_ONCE` at a time, and return the results in order."""
-    waiting, results = list(work), []
-    for at in range(0, len(waiting), _AT_ONCE):
-        some = [Deferred.fromCoroutine(each) for each in waiting[at : at + _AT_ONCE]]
-        try:
-            results += await gatherResults(some, consumeErrors=True)
-        except FirstError as error:
-            error.subFailure.raiseException()
-    return results
+    await results_in_batches(coordinator.delete(bucket, each, options=STRICT) for each in keys)
