@@ -23,8 +23,8 @@ from twisted.python.failure import Failure
 from twisted.web.http import Request as WebRequest
 from twisted.web.http_headers import Headers
 
+from dynamo.http.description import UNDESCRIBED, RouteDescription
 from dynamo.http.errors import Answer
-from dynamo.http.openapi.operation import UNDESCRIBED, RouteDescription
 from dynamo.http.port import NO_BODY, Port
 from dynamo.http.query import parse_query
 from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete

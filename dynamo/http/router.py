@@ -18,8 +18,8 @@ from werkzeug.routing import Map, MapAdapter
 
 from dynamo.errors import ClientLeft, Overloaded
 from dynamo.http import error_handlers
+from dynamo.http.description import description_of
 from dynamo.http.gate import Gate
-from dynamo.http.openapi.operation import description_of
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.routes import ApiRoutes, Rest

@@ -55,7 +55,7 @@ from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.node.messages import PEER_MESSAGES
-from dynamo.rest.openapi_document import BUCKET_DELETES, FILE_WRITES, MoreErrors
+from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, MoreErrors
 
 MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
 """The errors that features raise in the routes of the REST API, for `/openapi.json`."""

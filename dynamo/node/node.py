@@ -30,7 +30,7 @@ from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.ops import Ops
 from dynamo.ops.problems.rules.snapshot import CertificateUse
 from dynamo.rest.apps import rest_apps
-from dynamo.rest.openapi_api import OpenApi
+from dynamo.rest.openapi.api import OpenApi
 
 log = make_logger()
 

@@ -10,8 +10,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import CallersFault, NotReady
+from dynamo.http.description import about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus

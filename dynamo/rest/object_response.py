@@ -17,8 +17,8 @@ from wsgiref.handlers import format_date_time
 import msgspec
 
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
+from dynamo.http.description import Named, Returned, about
 from dynamo.http.errors import Answer
-from dynamo.http.openapi.operation import Named, Returned, about
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
@@ -28,9 +28,9 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import RangeNotSatisfiable, applies, evaluate, parse_range
 from dynamo.rest.contexts import context_token
+from dynamo.rest.metadata import STORED
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
-from dynamo.rest.reading.conditions import OF_READS, unquote_star
-from dynamo.rest.reading.metadata import STORED
+from dynamo.rest.write_conditions import OF_READS, unquote_star
 
 UNTYPED = "application/octet-stream"
 

@@ -16,7 +16,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from dynamo.errors import BadRequest, NotOffered
-from dynamo.http.openapi.operation import Named, Returned, about
+from dynamo.http.description import Named, Returned, about
 from dynamo.http.query import Parameters, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
@@ -25,7 +25,7 @@ from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import RETRY_KEY_BYTES
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.conditional_requests import is_tag_list, write_condition
-from dynamo.rest.reading.conditions import unquote_star
+from dynamo.rest.write_conditions import unquote_star
 
 REPLICAS_MAX = 1024
 TIMEOUT_SECONDS_MAX = 3600.0

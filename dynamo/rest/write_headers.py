@@ -21,13 +21,13 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from dynamo.errors import BadRequest, NotOffered, TooLarge
-from dynamo.http.openapi.operation import Named, about
+from dynamo.http.description import Named, about
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import Upload
+from dynamo.rest.digests import CheckedBody, Claim, decode_digest
+from dynamo.rest.metadata import STORED, read_meta
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX, refuse_conditional_write
-from dynamo.rest.reading.digests import CheckedBody, Claim, decode_digest
-from dynamo.rest.reading.metadata import STORED, read_meta
 from dynamo.runtime.byte_source import ByteSource
 
 Fields = Mapping[bytes, bytes]

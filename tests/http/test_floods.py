@@ -15,7 +15,7 @@ from dynamo.http.errors import Answer
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site
-from dynamo.rest.multipart_form import Form
+from dynamo.rest.forms.multipart import Form
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.http import Client, Clock, Wire, logged_errors, read_responses, request_bytes
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest
 from dynamo.http.request_body import BufferedBody
-from dynamo.rest.reading.digests import LARGE_BYTES, CheckedBody, Claim
+from dynamo.rest.digests import LARGE_BYTES, CheckedBody, Claim
 from tests.support.s3 import BUCKET, S3Cluster
 
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.http.openapi.operation import UNDESCRIBED, description_of
-from dynamo.rest.openapi_document import BUCKET_DELETES, FILE_WRITES
+from dynamo.http.description import UNDESCRIBED, description_of
+from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES
 from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT
 from tests.support.routes import find_apis

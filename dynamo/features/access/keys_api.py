@@ -13,8 +13,8 @@ from dynamo.features.access.keys import AccessKeys, NoSuchKey
 from dynamo.features.access.rights import access_of
 from dynamo.features.access.rules.entries import RIGHTS, Right, RightName
 from dynamo.features.access.rules.signature_v4 import LINK_S_MAX, make_link
+from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator

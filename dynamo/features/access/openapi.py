@@ -58,7 +58,7 @@ _ALLOWED: dict[str, tuple[str, ...]] = {
 
 @attrs.frozen
 class CredentialSchemes:
-    """The credentials of this feature, as a `dynamo.rest.openapi_document.Security`."""
+    """The credentials of this feature, as a `dynamo.rest.openapi.document.Security`."""
 
     is_open: bool
     """True on a node with `access: open`. It needs no credentials, but lists them for the clients

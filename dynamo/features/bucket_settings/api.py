@@ -26,8 +26,8 @@ from dynamo.features.lifecycle.settings import (
 )
 from dynamo.features.versioning.api import Versioning, bucket_name, versioning_word
 from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator

@@ -19,8 +19,8 @@ from blake3 import blake3
 from msgspec import UNSET, UnsetType
 
 from dynamo.features.console.scripts import join_scripts
+from dynamo.http.description import Returned, about, describe
 from dynamo.http.errors import JSON, Answer, NoSuchRoute, NotForS3, json_answer
-from dynamo.http.openapi.operation import Returned, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import evaluate

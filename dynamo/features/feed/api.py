@@ -11,8 +11,8 @@ from msgspec import UNSET, UnsetType
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed, PositionExpired
 from dynamo.features.versioning.api import bucket_name
+from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.names import check_prefix

@@ -29,8 +29,8 @@ from dynamo.features.mirrors.s3_client.bucket_setup import list_limits
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.verify import Depth, verify_page
 from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties

@@ -19,8 +19,8 @@ from dynamo.features.mirrors.rules.configuration import (
 )
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.http.certificates import read_authorities
+from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_prefix

@@ -21,8 +21,8 @@ from dynamo.features.restore.service import (
     require_versioning,
 )
 from dynamo.features.versioning.api import bucket_name
+from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator

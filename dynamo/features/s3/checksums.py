@@ -11,7 +11,7 @@ from typing import Literal
 from awscrt import checksums as aws
 
 from dynamo.features.s3.errors import S3Error, invalid_request
-from dynamo.rest.reading.digests import Checksum, decode_digest
+from dynamo.rest.digests import Checksum, decode_digest
 
 SIZES = {
     "crc32": 4,

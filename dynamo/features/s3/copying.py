@@ -32,7 +32,7 @@ from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import evaluate
 from dynamo.rest.object_response import timestamp
-from dynamo.rest.reading.conditions import OF_WRITES, quote_tags
+from dynamo.rest.write_conditions import OF_WRITES, quote_tags
 
 _SOURCE = b"x-amz-copy-source"
 _CONDITIONS = {

@@ -21,7 +21,7 @@ from dynamo.features.s3.checksums import (
 )
 from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK
-from dynamo.rest.reading.digests import CheckedBody, Checksum, Claim, decode_digest
+from dynamo.rest.digests import CheckedBody, Checksum, Claim, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Run
 

@@ -39,7 +39,7 @@ from dynamo.rest.object_response import (
     serve_despite_replacement,
     serve_version,
 )
-from dynamo.rest.reading.conditions import OF_WRITES, quote_tags
+from dynamo.rest.write_conditions import OF_WRITES, quote_tags
 
 _OVERRIDES = {
     "response-cache-control": b"Cache-Control",

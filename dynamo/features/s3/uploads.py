@@ -21,7 +21,7 @@ from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.parameters import read_attempt
-from dynamo.rest.reading.conditions import OF_WRITES, admit_condition, quote_tags
+from dynamo.rest.write_conditions import OF_WRITES, admit_condition, quote_tags
 from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"

@@ -11,8 +11,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import DynamoError
+from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
-from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes

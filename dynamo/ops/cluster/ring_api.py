@@ -16,8 +16,8 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NoSuchMember, NotReady, Overloaded, Refused
+from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_left import require_client

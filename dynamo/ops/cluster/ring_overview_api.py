@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
+from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
-from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes

@@ -8,8 +8,8 @@ from typing import Any
 import attrs
 import msgspec
 
+from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import JSON, Answer
-from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.events.event_log import KEPT, EventLog

@@ -7,8 +7,8 @@ from typing import Protocol
 import attrs
 import msgspec
 
+from dynamo.http.description import describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem, Remedy, Severity

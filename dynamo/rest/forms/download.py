@@ -7,8 +7,8 @@ import mimetypes
 import attrs
 
 from dynamo.errors import NoSuchFile
+from dynamo.http.description import about, describe
 from dynamo.http.errors import Answer
-from dynamo.http.openapi.operation import about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -16,6 +16,7 @@ from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.forms.fields import refuse_query
+from dynamo.rest.metadata import CONTENT_ENCODING
 from dynamo.rest.object_response import (
     FOUND,
     READ_ERRORS,
@@ -26,7 +27,6 @@ from dynamo.rest.object_response import (
     serve_despite_replacement,
     serve_version,
 )
-from dynamo.rest.reading.metadata import CONTENT_ENCODING
 
 _OPTIONS = RequestOptions()
 _TYPES = mimetypes.MimeTypes()

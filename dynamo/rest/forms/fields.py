@@ -12,7 +12,7 @@ from dynamo.http.errors import JSON, Answer
 from dynamo.http.query import parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
-from dynamo.rest.multipart_form import read_fields, refuse_options
+from dynamo.rest.forms.multipart import read_fields, refuse_options
 from dynamo.rest.write_headers import refuse_unheeded
 
 Fields = Mapping[str, bytes]

@@ -10,8 +10,8 @@ import attrs
 import msgspec
 
 from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, Replaced, TooManyVersions
+from dynamo.http.description import describe
 from dynamo.http.errors import Answer
-from dynamo.http.openapi.operation import describe
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator

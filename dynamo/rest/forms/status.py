@@ -6,8 +6,8 @@ from typing import Literal
 
 import attrs
 
+from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
-from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import by_host, host_of

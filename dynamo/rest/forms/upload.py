@@ -21,7 +21,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, refuse_query
-from dynamo.rest.multipart_form import (
+from dynamo.rest.forms.multipart import (
     Form,
     FormPart,
     add_field,

@@ -11,8 +11,8 @@ from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
 from dynamo.http.browser_guard import require_json
+from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal

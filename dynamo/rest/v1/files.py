@@ -8,8 +8,8 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchFile, NoSuchVersion, PreconditionFailed, Replaced, TooManyVersions
+from dynamo.http.description import Named, Returned, about, describe
 from dynamo.http.errors import Answer, answer_error, json_answer
-from dynamo.http.openapi.operation import Named, Returned, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator

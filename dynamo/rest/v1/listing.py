@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import attrs
 import msgspec
 
+from dynamo.http.description import Named, about, describe
 from dynamo.http.errors import Answer, json_answer
-from dynamo.http.openapi.operation import Named, about, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator

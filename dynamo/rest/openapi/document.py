@@ -14,9 +14,7 @@ from werkzeug.routing import Rule
 
 from dynamo import __version__
 from dynamo.errors import DynamoError, NoSuchBucket
-from dynamo.http.error_json import FailureJson, ProblemDocument
-from dynamo.http.errors import JSON, PROBLEM
-from dynamo.http.openapi.operation import (
+from dynamo.http.description import (
     Body,
     Named,
     Returned,
@@ -25,8 +23,10 @@ from dynamo.http.openapi.operation import (
     about,
     description_of,
 )
-from dynamo.http.openapi.schemas import Schemas, for_clients
+from dynamo.http.error_json import FailureJson, ProblemDocument
+from dynamo.http.errors import JSON, PROBLEM
 from dynamo.rest.object_response import UNTYPED
+from dynamo.rest.openapi.schemas import Schemas, for_clients
 from dynamo.rest.parameters import BucketName, FileName
 
 INTRODUCTION = """A leaderless object store. Every node serves all of this, so ask any of them.

@@ -15,7 +15,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.rest import object_response
 from tests.rest.conftest import three_nodes
-from tests.rest.test_objects_api import LARGE, B, K, siblings
+from tests.rest.test_v1 import LARGE, B, K, siblings
 from tests.support.cluster import body_of
 from tests.support.http import Client, problem, read_responses, request_bytes
 from tests.support.rest import Calls, RestCluster

@@ -11,12 +11,12 @@ from blake3 import blake3
 from klein import Klein
 from twisted.internet.defer import DeferredLock
 
+from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
-from dynamo.http.openapi.operation import Returned, describe
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import evaluate
-from dynamo.rest.openapi_document import MoreErrors, Security, build_document
+from dynamo.rest.openapi.document import MoreErrors, Security, build_document
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.runtime.worker_threads import Run
 
