@@ -12,7 +12,7 @@ with the code `internal`.
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -21,6 +21,7 @@ from dynamo.errors import CallersFault, DynamoError
 JSON = b"application/json"
 PROBLEM = b"application/problem+json"
 PROBLEM_TYPE = "urn:dynamo:problem:"
+UNEXPECTED = "This node had an unexpected error. Its log has the details."
 
 RETRY_AFTER = (b"Retry-After", b"1")
 """The header of every answer with status 503. It has the seconds until the next try."""
@@ -61,6 +62,32 @@ class Answer(msgspec.Struct, frozen=True):
     body: bytes = b""
 
 
+class ProblemDocument(msgspec.Struct):
+    """An error under `/v1` (RFC 9457)."""
+
+    type: str
+    """`urn:dynamo:problem:` and the code."""
+
+    title: str
+    status: int
+    detail: str
+    """What happened and what to do, for people."""
+
+    code: str
+    """A stable word for programs, such as `no_such_bucket`."""
+
+
+class FailureJson(msgspec.Struct):
+    """An error outside `/v1`."""
+
+    status: Literal["Failure"]
+    error: str
+    """A stable word for programs, such as `no_such_bucket`."""
+
+    detail: str
+    """What happened and what to do, for people."""
+
+
 def json_answer(
     value: Any, status: int = 200, headers: list[tuple[bytes, bytes]] | None = None
 ) -> Answer:
@@ -77,32 +104,22 @@ def answer_error(error: BaseException, path: bytes) -> Answer:
     """Return the response for an error, in the format of the API that `path` belongs to."""
     status = status_of(error)
     if status is None or not isinstance(error, DynamoError):
-        status, code, detail = (
-            500,
-            "internal",
-            "This node had an unexpected error. Its log has the details.",
-        )
+        status, code, detail = 500, DynamoError.code, UNEXPECTED
     else:
         code, detail = error.code, str(error) or HTTPStatus(status).description
     headers = error_headers(error, status)
-    if path == b"/v1" or path.startswith(b"/v1/"):
-        return _problem(status, code, detail, headers)
-    content = {"status": "Failure", "error": code, "detail": detail}
-    return json_answer(content, status, headers)
+    if not is_under_v1(path):
+        return json_answer(FailureJson("Failure", code, detail), status, headers)
+    problem = ProblemDocument(PROBLEM_TYPE + code, HTTPStatus(status).phrase, status, detail, code)
+    return Answer(status, [(b"Content-Type", PROBLEM), *headers], msgspec.json.encode(problem))
+
+
+def is_under_v1(path: bytes) -> bool:
+    """Return True if errors for this path are problem documents."""
+    return path == b"/v1" or path.startswith(b"/v1/")
 
 
 def error_headers(error: BaseException, status: int) -> list[tuple[bytes, bytes]]:
     """Return the headers that an error has in all APIs."""
     own = error.http_headers if isinstance(error, DynamoError) else ()
     return [*own, RETRY_AFTER] if status == 503 else list(own)
-
-
-def _problem(status: int, code: str, detail: str, headers: list[tuple[bytes, bytes]]) -> Answer:
-    content = {
-        "type": PROBLEM_TYPE + code,
-        "title": HTTPStatus(status).phrase,
-        "status": status,
-        "detail": detail,
-        "code": code,
-    }
-    return Answer(status, [(b"Content-Type", PROBLEM), *headers], msgspec.json.encode(content))

@@ -19,6 +19,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import Protocol
 
+import attrs
+
+from dynamo.errors import AccessDenied
 from dynamo.http.request import Request
 
 
@@ -31,3 +34,16 @@ class Gate(Protocol):
         `request.description` says what that is. `arguments` are the variables of the route, still
         percent-encoded. If the result is not None, the check is complete when it has been awaited.
         """
+
+
+@attrs.frozen
+class WithoutOperators:
+    """A gate that refuses operators, who have a port of their own."""
+
+    others: Gate | None
+    """The gate for all other clients, None if they may do everything."""
+
+    def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
+        if request.description.needs in ("admin", "metrics"):
+            raise AccessDenied("admin_port", "Operators use another port of this node.")
+        return None if self.others is None else self.others.check(request, arguments)

@@ -42,11 +42,6 @@ class Site(Port, ServerFactory):
     def buildProtocol(self, addr: Any) -> Channel:
         return Channel(self, self.front or self.router.serve, self.audit)
 
-    @property
-    def requests_in_flight(self) -> int:
-        """Return the number of requests that are being handled."""
-        return sum(channel.is_busy for channel in self.connections.open)
-
     def finish(self) -> Deferred[None]:
         """Close each connection after the response to its current request.
 

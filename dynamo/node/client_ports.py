@@ -13,11 +13,10 @@ from twisted.internet.task import deferLater
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue
 from dynamo.config.first_start import Preparation
-from dynamo.features.access.gate import WithoutOperators
 from dynamo.features.s3.error_answers import describe_error, describe_error_elsewhere
 from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
-from dynamo.http.gate import Gate
+from dynamo.http.gate import Gate, WithoutOperators
 from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site

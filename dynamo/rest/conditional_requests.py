@@ -1,26 +1,31 @@
-"""Conditional requests, and byte ranges for GET and HEAD (RFC 9110 §13 and §14).
+"""Conditional requests (RFC 9110 §13).
 
 `evaluate` checks `If-Match`, `If-None-Match` and their relatives with dates, in the order of
 §13.2.2. An ETag is the text of the header, with its quotes. Dates are compared in whole seconds, as
 HTTP has no finer ones. A date that cannot be parsed is ignored (§13.1.3, §13.1.4).
 
-`parse_range` supports one range in bytes. A client that asks for several ranges, or for another
-unit, gets the whole file, as §14.2 allows.
+`werkzeug.http` reads these headers in other ways. It takes ETags without quotes and dates in other
+zones, loses a whole list for one broken ETag, and raises an error for a very large year.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from datetime import UTC, datetime
 from email.utils import parsedate_tz
 from typing import Literal
 
-from dynamo.errors import CallersFault
-from dynamo.kernel.model.conditions import Condition, Refusal
-from dynamo.kernel.model.record import Version
+from dynamo.http.request import Request
 
 _TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
+
+OF_WRITES = frozenset((b"if-match", b"if-none-match"))
+"""The headers with conditions that a write can heed."""
+
+OF_READS = OF_WRITES | {b"if-modified-since", b"if-unmodified-since"}
+"""The headers with conditions that a read heeds."""
+
+_QUOTES = str.maketrans("", "", "\"'\\")
 
 Outcome = Literal["serve", "not_modified", "failed"]
 
@@ -55,24 +60,9 @@ def evaluate(
     return "serve"
 
 
-def write_condition(
-    if_match: str | None, if_none_match: str | None, shown: Callable[[str], str] = str
-) -> Condition | None:
-    """Return the condition that these headers put on a write, or None if there is neither.
-
-    `shown` turns the stored ETag of a version into the one that the client sees, without quotes.
-    """
-    if if_match is None and if_none_match is None:
-        return None
-
-    def condition(current: Version | None) -> Refusal | None:
-        if current is None:
-            return None if if_match is None else "missing"
-        etag = f'"{shown(current.etag)}"'
-        outcome = evaluate(etag, None, if_match=if_match, if_none_match=if_none_match)
-        return None if outcome == "serve" else "differs"
-
-    return condition
+def is_known(request: Request, etag: str) -> bool:
+    """Return True if the client has the content with this ETag already, so that 304 will do."""
+    return _any_match(request.header(b"if-none-match") or "", etag, weak=True)
 
 
 def is_tag_list(header: str) -> bool:
@@ -81,11 +71,6 @@ def is_tag_list(header: str) -> bool:
     while found := _TAG.match(header, at):
         at = found.end()
     return 0 < at == len(header)
-
-
-def strong_match(tag: str, etag: str) -> bool:
-    """Compare two ETags strongly (§8.8.3.2). They match if they are equal and not weak."""
-    return tag == etag and not etag.startswith("W/")
 
 
 def parse_date(text: str) -> int | None:
@@ -118,71 +103,36 @@ def _any_match(header: str, etag: str, *, weak: bool) -> bool:
     return False
 
 
-_SINGLE = re.compile(r"[Bb][Yy][Tt][Ee][Ss]=[ \t]*(\d*)-(\d*)[ \t]*", re.ASCII)
-_DIGITS_MAX = 18
-"""A number with more digits is beyond any file's size. To convert a very long one would be slow."""
+def has_tags(header: str | None) -> bool:
+    """Return True if a condition names ETags, and not just any file."""
+    return unquote_star(header) not in (None, "*")
 
 
-class RangeNotSatisfiable(CallersFault):
-    """A range that contains no byte of the file, which has `size` bytes."""
+def unquote_star(header: str | None) -> str | None:
+    """Return `*` for a star in quotes, and any other header as it is.
 
-    code = "unsatisfiable_range"
-    http_status = 416
-
-    def __init__(self, size: int) -> None:
-        super().__init__(f"The range lies outside the file, which has {size} bytes.")
-        self.size = size
-        self.http_headers = ((b"Content-Range", b"bytes */%d" % size),)
-
-
-def parse_range(header: str, size: int) -> tuple[int, int] | None:
-    """Return the first byte of the range in `header` and the byte behind its last one.
-
-    Return None if the whole file is to be sent. Raise `RangeNotSatisfiable` if the range has no
-    byte of the file.
+    Some clients put every value in quotes. As an ETag, the star would match no file, so a write
+    "only if new" would replace one.
     """
-    found = _SINGLE.fullmatch(header)
-    if found is None:
-        return None
-    first, last = found.groups()
-    if len(first) > _DIGITS_MAX or len(last) > _DIGITS_MAX:
-        return _far(first, size)
-    if not first:
-        return _suffix(last, size)
-    start = int(first)
-    stop = int(last) + 1 if last else size
-    if stop <= start and last:
-        return None
-    if start >= size:
-        raise RangeNotSatisfiable(size)
-    return start, min(stop, size)
+    return "*" if header is not None and _bare(header).removeprefix("W/") == "*" else header
 
 
-def applies(if_range: str | None, etag: str) -> bool:
-    """Return True if `If-Range` allows a range to be sent (§13.1.5).
+def quote_tags(header: str | None) -> str | None:
+    """Return an `If-Match` or `If-None-Match` header in the form that HTTP demands.
 
-    It must have the file's ETag. Otherwise the client may have bytes of another version, and needs
-    the whole file. A date proves nothing, because a file can change twice in a second (§8.8.2.2).
+    Many S3 clients send an ETag without its quotes, and some add a second pair.
     """
-    return if_range is None or strong_match(if_range, etag)
+    header = unquote_star(header)
+    if header is None or is_tag_list(header):
+        return header
+    return ", ".join(_quote(_bare(tag)) for tag in header.split(","))
 
 
-def _suffix(last: str, size: int) -> tuple[int, int] | None:
-    """Return the range for `bytes=-N`, the last N bytes."""
-    if not last:
-        return None
-    count = int(last)
-    if count == 0 or size == 0:
-        raise RangeNotSatisfiable(size)
-    return max(0, size - count), size
+def _bare(tag: str) -> str:
+    return tag.translate(_QUOTES).strip()
 
 
-def _far(first: str, size: int) -> tuple[int, int]:
-    """Return the range if one of its numbers has more digits than any file's size."""
-    if not first:
-        if size == 0:
-            raise RangeNotSatisfiable(size)
-        return 0, size
-    if len(first) > _DIGITS_MAX or int(first) >= size:
-        raise RangeNotSatisfiable(size)
-    return int(first), size
+def _quote(tag: str) -> str:
+    if tag == "*":
+        return tag
+    return f'W/"{tag[2:]}"' if tag.startswith("W/") else f'"{tag}"'

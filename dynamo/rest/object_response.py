@@ -9,7 +9,6 @@ does not take a part of the file for the whole.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Annotated, Any
 from wsgiref.handlers import format_date_time
@@ -26,18 +25,17 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.formats.metadata import HIDDEN_MARK, HTTP_MARK, KEY_META
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import RangeNotSatisfiable, applies, evaluate, parse_range
+from dynamo.rest.conditional_requests import OF_READS, evaluate, unquote_star
 from dynamo.rest.contexts import context_token
 from dynamo.rest.metadata import STORED
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
-from dynamo.rest.write_conditions import OF_READS, unquote_star
+from dynamo.rest.ranges import RangeNotSatisfiable, applies, parse_range
+from dynamo.text.quantities import DAY_S
 
 UNTYPED = "application/octet-stream"
 
 LOOKS_MAX = 3
 """Attempts to read a file that is replaced again and again while it is read."""
-
-DAY_S = 24 * 60 * 60
 
 _META_PREFIX = b"X-Dynamo-Meta-"
 _WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
@@ -270,18 +268,11 @@ def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[byt
     )
 
 
-def timestamp(wall_ms: int) -> str:
-    """Format milliseconds since the epoch as RFC 3339 in UTC, with milliseconds."""
-    return f"{_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
-
-
-@lru_cache(maxsize=64)
-def _second(seconds: int) -> str:
-    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat()
-
-
 def http_date(seconds: int) -> str:
-    """Format seconds since the epoch as the headers of HTTP want it (RFC 9110 §5.6.7)."""
+    """Format seconds since the epoch as the headers of HTTP want it (RFC 9110 §5.6.7).
+
+    Each GET needs this, and the functions of Python and Werkzeug take several times as long.
+    """
     day, rest = divmod(seconds, DAY_S)
     return f"{_date(day)} {rest // 3600:02}:{rest // 60 % 60:02}:{rest % 60:02} GMT"
 

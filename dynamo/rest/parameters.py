@@ -10,22 +10,18 @@ from __future__ import annotations
 import hashlib
 import math
 import re
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Collection, Mapping
 from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from dynamo.errors import BadRequest, NotOffered
+from dynamo.errors import BadRequest
 from dynamo.http.description import Named, Returned, about
 from dynamo.http.query import Parameters, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
-from dynamo.kernel.model.conditions import Condition, with_guard
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import RETRY_KEY_BYTES
-from dynamo.rest.client_rights import rights_of
-from dynamo.rest.conditional_requests import is_tag_list, write_condition
-from dynamo.rest.write_conditions import unquote_star
 
 REPLICAS_MAX = 1024
 TIMEOUT_SECONDS_MAX = 3600.0
@@ -92,7 +88,6 @@ _DEFAULTS = RequestOptions()
 _NUMBER = re.compile(r"[0-9]{1,9}", re.ASCII)
 SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?([eE]-[0-9]{1,3})?")
 """Seconds as programs print them, also `0.30000000000000004` and `1e-05`."""
-_CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"if")
 
 
 def read_pairs(encoded: bytes, code: str) -> Parameters:
@@ -149,42 +144,6 @@ def read_count(name: str, text: str, most: int) -> int:
     if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= most:
         raise _bad(f"{name} must be a whole number from 1 to {most}.")
     return int(text)
-
-
-def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
-    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None.
-
-    It includes the guard that the client's right may depend on.
-    """
-    fields = request.head.fields
-    if b"if-match" not in fields and b"if-none-match" not in fields:
-        return rights_of(request).guard_of(bucket, key)
-    given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
-    tags = [each for each in given if each is not None and each != "*"]
-    if not all(map(is_tag_list, tags)):
-        raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
-    if b"x-dynamo-context" in fields:
-        raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
-    if tags:
-        rights_of(request).require(
-            "read", bucket, key
-        )  # The answer tells something of the content.
-    return with_guard(write_condition(given[0], given[1]), rights_of(request).guard_of(bucket, key))
-
-
-def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: Container[bytes]) -> None:
-    """Refuse a write with a condition that is not `heeded`, or for a part of a file.
-
-    A client that relied on an ignored condition would lose data.
-    """
-    for name in _CONDITIONS:
-        if name in fields and name not in heeded:
-            raise NotOffered(
-                "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "
-                "If-Match and If-None-Match."
-            )
-    if b"content-range" in fields:
-        raise BadRequest("bad_header", "A part of a file cannot be written (Content-Range).")
 
 
 def read_attempt(request: Request) -> Attempt | None:

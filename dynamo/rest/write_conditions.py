@@ -5,20 +5,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
+from dynamo.errors import BadRequest, NotOffered
 from dynamo.http.request import Request
-from dynamo.kernel.model.conditions import Condition, with_guard
+from dynamo.kernel.model.conditions import Condition, Refusal, with_guard
+from dynamo.kernel.model.record import Version
 from dynamo.rest.client_rights import rights_of
-from dynamo.rest.conditional_requests import is_tag_list, write_condition
+from dynamo.rest.conditional_requests import OF_READS, evaluate, has_tags, is_tag_list, unquote_star
 
-OF_WRITES = frozenset((b"if-match", b"if-none-match"))
-"""The headers with conditions that a write can heed."""
-
-OF_READS = OF_WRITES | {b"if-modified-since", b"if-unmodified-since"}
-"""The headers with conditions that a read heeds."""
-
-_QUOTES = str.maketrans("", "", "\"'\\")
+_ALL = OF_READS | {b"if"}
 
 
 def admit_condition(
@@ -40,36 +36,51 @@ def admit_condition(
     return with_guard(write_condition(if_match, if_none_match, shown), guard)
 
 
-def has_tags(header: str | None) -> bool:
-    """Return True if a condition names ETags, and not just any file."""
-    return unquote_star(header) not in (None, "*")
+def write_condition(
+    if_match: str | None, if_none_match: str | None, shown: Callable[[str], str] = str
+) -> Condition | None:
+    """Return the condition that these headers put on a write, or None if there is neither.
 
-
-def unquote_star(header: str | None) -> str | None:
-    """Return `*` for a star in quotes, and any other header as it is.
-
-    Some clients put every value in quotes. As an ETag, the star would match no file, so a write
-    "only if new" would replace one.
+    `shown` turns the stored ETag of a version into the one that the client sees, without quotes.
     """
-    return "*" if header is not None and _bare(header).removeprefix("W/") == "*" else header
+    if if_match is None and if_none_match is None:
+        return None
+
+    def condition(current: Version | None) -> Refusal | None:
+        if current is None:
+            return None if if_match is None else "missing"
+        etag = f'"{shown(current.etag)}"'
+        outcome = evaluate(etag, None, if_match=if_match, if_none_match=if_none_match)
+        return None if outcome == "serve" else "differs"
+
+    return condition
 
 
-def quote_tags(header: str | None) -> str | None:
-    """Return an `If-Match` or `If-None-Match` header in the form that HTTP demands.
+def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
+    """Return the condition that `If-Match` and `If-None-Match` put on a write, or None.
 
-    Many S3 clients send an ETag without its quotes, and some add a second pair.
+    It includes the guard that the client's right may depend on.
     """
-    header = unquote_star(header)
-    if header is None or is_tag_list(header):
-        return header
-    return ", ".join(_quote(_bare(tag)) for tag in header.split(","))
+    fields = request.head.fields
+    if b"if-match" not in fields and b"if-none-match" not in fields:
+        return rights_of(request).guard_of(bucket, key)
+    given = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
+    if not all(each is None or is_tag_list(each) for each in given):
+        raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
+    if b"x-dynamo-context" in fields:
+        raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
+    return admit_condition(request, bucket, key, given[0], given[1])
 
 
-def _bare(tag: str) -> str:
-    return tag.translate(_QUOTES).strip()
+def refuse_conditional_write(fields: Mapping[bytes, bytes], heeded: frozenset[bytes]) -> None:
+    """Refuse a write with a condition that is not `heeded`, or for a part of a file.
 
-
-def _quote(tag: str) -> str:
-    if tag == "*":
-        return tag
-    return f'W/"{tag[2:]}"' if tag.startswith("W/") else f'"{tag}"'
+    A client that relied on an ignored condition would lose data.
+    """
+    if not heeded.issuperset(fields.keys() & _ALL):
+        raise NotOffered(
+            "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "
+            "If-Match and If-None-Match."
+        )
+    if b"content-range" in fields:
+        raise BadRequest("bad_header", "A part of a file cannot be written (Content-Range).")

@@ -25,18 +25,16 @@ from dynamo.http.description import Named, about
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.rest.digests import CheckedBody, Claim, decode_digest
+from dynamo.rest.digest_headers import check_digests, check_signed, title_of
 from dynamo.rest.metadata import STORED, read_meta
-from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX, refuse_conditional_write
-from dynamo.runtime.byte_source import ByteSource
+from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
+from dynamo.rest.write_conditions import refuse_conditional_write
 
 Fields = Mapping[bytes, bytes]
 """Header values by lower-case name."""
 
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
-UNSIGNED = b"UNSIGNED-PAYLOAD"
-"""Stands in X-Amz-Content-SHA256 in place of a digest."""
 
 _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
@@ -102,7 +100,6 @@ _DEMAND = re.compile(
     rb"|x-ms-(meta|copy|blob|lease|if-|tags|access|content|range|expiry)"
 )
 """Matches headers that ask for something. If they have no effect here, the request is refused."""
-_DIGEST = re.compile(r"\s*([A-Za-z0-9-]+)=(:?)([A-Za-z0-9+/=]*)\2\s*")
 
 
 def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
@@ -119,7 +116,7 @@ def refuse_unheeded(fields: Fields, heeded: frozenset[bytes] = NOTHING) -> None:
         for name in fields[b"trailer"].lower().split(b","):
             if name.strip() in STORED or _DEMAND.match(name.strip()):
                 raise NotOffered(
-                    f"{_title(name)} is not supported as a trailer. Send it before the body."
+                    f"{title_of(name)} is not supported as a trailer. Send it before the body."
                 )
     in_pieces = fields.get(b"x-amz-content-sha256", b"").startswith(b"STREAMING-")
     if in_pieces or b"aws-chunked" in fields.get(b"content-encoding", b"").lower():
@@ -140,17 +137,17 @@ def _refuse(name: bytes, value: bytes, heeded: frozenset[bytes]) -> None:
     if name == b"content-transfer-encoding" and value.lower() in _PLAIN_TRANSFER:
         return
     if name.startswith(b"x-dynamo-"):
-        known = [_title(known) for known in sorted(heeded) if known.startswith(b"x-dynamo-")]
+        known = [title_of(known) for known in sorted(heeded) if known.startswith(b"x-dynamo-")]
         listed = ", ".join(known).replace("Meta-", "Meta-NAME") or "none"
         raise BadRequest(
-            "bad_header", f"{_title(name)} is not supported here. Supported are: {listed}."
+            "bad_header", f"{title_of(name)} is not supported here. Supported are: {listed}."
         )
     if name == b"content-encoding":
         raise BadRequest(
             "bad_encoding", "Send the body of this request without Content-Encoding.", 415
         )
     advice = ". Send X-Dynamo-Meta-NAME instead" if b"meta-" in name else ""
-    raise NotOffered(f"{_title(name)} is not supported here{advice}.")
+    raise NotOffered(f"{title_of(name)} is not supported here{advice}.")
 
 
 def read_upload(request: Request) -> Upload:
@@ -184,101 +181,9 @@ async def read_small(request: Request, limit: int, what: str = "body") -> bytes:
     return await read_all(check_signed(request.body, request.head.fields), limit, what)
 
 
-def check_signed(body: ByteSource, fields: Fields) -> ByteSource:
-    """Return a body that fails at its end unless it has the SHA-256 that the client has signed."""
-    name = b"x-amz-content-sha256"
-    text = fields.get(name, UNSIGNED)
-    if text == UNSIGNED:
-        return body
-    return CheckedBody(body, [Claim("sha256", _decode(text, True, "sha256", name), _not_signed)])
-
-
-def check_digests(body: ByteSource, fields: Fields) -> ByteSource:
-    """Return a body that fails at its end unless it has the digests that these headers name.
-
-    Raise `BadRequest` if two headers contradict.
-    """
-    if _DIGEST_HEADERS.isdisjoint(fields):
-        return body
-    sent: dict[str, bytes] = {}
-    for name, algorithm, from_hex in _PLAIN_DIGESTS:
-        text = fields.get(name)
-        if text is not None and text != UNSIGNED:
-            _claim(sent, algorithm, _decode(text, from_hex, algorithm, name), name)
-    for name in _DIGEST_LISTS:
-        if name in fields:
-            _read_digest_list(sent, name, fields[name].decode("latin-1"))
-    return CheckedBody(body, [Claim(name, sent[name], _mismatch) for name in sorted(sent)])
-
-
-def _not_signed(claim: Claim, found: bytes) -> BadRequest:
-    return BadRequest(
-        "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
-    )
-
-
-def _mismatch(claim: Claim, found: bytes) -> BadRequest:
-    return BadRequest(
-        "digest_mismatch",
-        f"The body's {claim.algorithm.upper()} is {found.hex()}, "
-        f"but the request says {claim.digest.hex()}. Nothing was stored.",
-    )
-
-
-_SIZES = {"md5": 16, "sha256": 32}
-_LISTED = {"md5": "md5", "sha-256": "sha256"}
-"""The algorithms by their names in a list of digests."""
-_PLAIN_DIGESTS = (
-    (b"content-md5", "md5", False),
-    (b"x-dynamo-sha256", "sha256", True),
-    (b"x-amz-content-sha256", "sha256", True),
-    (b"x-amz-checksum-sha256", "sha256", False),
-)
-_DIGEST_LISTS = (b"content-digest", b"repr-digest", b"digest")
-_DIGEST_HEADERS = frozenset((*(name for name, _, _ in _PLAIN_DIGESTS), *_DIGEST_LISTS))
-
-
-def _read_digest_list(claims: dict[str, bytes], name: bytes, text: str) -> None:
-    """Read a list of digests into `claims`.
-
-    The form is `sha-256=:BASE64:, md5=:BASE64:` (RFC 9530), or the same without colons (RFC 3230).
-    """
-    found = False
-    for item in text.split(","):
-        match = _DIGEST.fullmatch(item)
-        if match is not None and (algorithm := _LISTED.get(match[1].lower())):
-            found = True
-            data = _decode(match[3].encode(), False, algorithm, name)
-            _claim(claims, algorithm, data, name)
-    if not found:
-        raise BadRequest("bad_digest", f"{_title(name)} has no sha-256 or md5 digest.")
-
-
-def _claim(claims: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
-    """Add the digest from the header `name` to `claims`. Raise `BadRequest` if it contradicts."""
-    if claims.setdefault(algorithm, digest) != digest:
-        raise BadRequest("digest_mismatch", f"{_title(name)} contradicts another digest.")
-
-
-def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
-    size = _SIZES[algorithm]
-    digest = decode_digest(text, size, is_hex=from_hex)
-    if digest is None:
-        raise BadRequest(
-            "bad_digest", f"{_title(name)} must be a digest of {size} bytes, encoded as text."
-        )
-    return digest
-
-
 def read_text(value: bytes) -> str:
     """Decode the value of a header that is to be stored. Raise `BadRequest` if it is not UTF-8."""
     try:
         return value.decode()
     except UnicodeDecodeError:
         raise BadRequest("bad_header", "A header to be stored is not valid UTF-8.") from None
-
-
-def _title(name: bytes) -> str:
-    """Return a header's name as people write it, such as Content-MD5."""
-    words = name.strip().decode("latin-1").title()
-    return words.replace("Md5", "MD5").replace("Sha256", "SHA256")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, date, datetime, timedelta
+from functools import lru_cache
 
 from dynamo.text.quantities import CHARS_MAX, DAY_S, NoQuantity, read_duration
 
@@ -128,3 +129,13 @@ def _find_month(word: str) -> int:
     """Return the number of the month whose name begins with three letters or more, or 0."""
     names = enumerate(_MONTHS.split(), 1)
     return next((number for number, name in names if word[2:] and name.startswith(word)), 0)
+
+
+def timestamp(wall_ms: int) -> str:
+    """Format milliseconds since the epoch as RFC 3339 in UTC, with milliseconds."""
+    return f"{_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
+
+
+@lru_cache(maxsize=64)
+def _second(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat()

@@ -222,7 +222,7 @@ def test_a_stopping_node_answers_the_requests_in_flight(faces: Site, echo: Echo)
     idle.ask("GET", "/echo")
     busy.send(request_bytes("GET", "/hold"))
     finished: list[None] = []
-    assert faces.requests_in_flight == 1
+    assert busy.channel.is_busy
 
     faces.finish().addCallback(finished.append)
 
@@ -233,7 +233,7 @@ def test_a_stopping_node_answers_the_requests_in_flight(faces: Site, echo: Echo)
     echo.held.callback(Answer(200, [], b"done"))
     [response] = busy.responses()
     assert (response.body, response.headers["connection"]) == (b"done", "close")
-    assert (busy.closed, faces.requests_in_flight) == (True, 0)
+    assert (busy.closed, busy.channel.is_busy) == (True, False)
     busy.close()
     assert finished == [None]
 

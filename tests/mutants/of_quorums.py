@@ -141,8 +141,8 @@ MUTANTS = (
         ("I14",),
         (
             Edit(
-                "dynamo.rest.parameters:read_condition",
-                "write_condition(given[0], given[1])",
+                "dynamo.rest.write_conditions:admit_condition",
+                "write_condition(if_match, if_none_match, shown)",
                 "None",
             ),
         ),

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.rest.conditional_requests import RangeNotSatisfiable, applies, parse_range
+from dynamo.rest.ranges import RangeNotSatisfiable, applies, parse_range
 
 HUGE = "9" * 40
 

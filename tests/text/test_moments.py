@@ -11,8 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.client.words import moment
-from dynamo.rest.object_response import timestamp
-from dynamo.text.moments import read_moment
+from dynamo.text.moments import read_moment, timestamp
 
 NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
 

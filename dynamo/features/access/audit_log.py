@@ -25,7 +25,7 @@ import msgspec
 
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.request_head import SAFE_METHODS
-from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import timestamp
 
 REFUSALS_MAX = 10
 """Refusals that are written in one second."""

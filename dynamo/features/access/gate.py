@@ -23,7 +23,6 @@ from dynamo.features.access.rules.bucket_rules import (
 )
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.http import gate as seam
 from dynamo.http.query import find_values
 from dynamo.http.request import Request
 from dynamo.http.request_body import StreamingBody
@@ -189,19 +188,6 @@ class Gate:
         elif need not in ("form", "identity"):
             _require(client is ADMIN, client, "do this", "the admin token")
         return None
-
-
-@attrs.frozen
-class WithoutOperators:
-    """A gate that refuses operators, who have a port of their own."""
-
-    others: seam.Gate | None
-    """The gate for all other clients, None if they may do everything."""
-
-    def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
-        if request.description.needs in ("admin", "metrics"):
-            raise AccessDenied("admin_port", "Operators use another port of this node.")
-        return None if self.others is None else self.others.check(request, arguments)
 
 
 class LimitedAccess(RequestAccess):

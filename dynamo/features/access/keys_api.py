@@ -27,10 +27,9 @@ from dynamo.kernel.model.names import (
     encode_segment,
 )
 from dynamo.rest.json_body import read_json
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
 from dynamo.rest.write_headers import refuse_unheeded
-from dynamo.text.moments import read_deadline
+from dynamo.text.moments import read_deadline, timestamp
 from dynamo.text.values import SECONDS
 
 PREFIX_BYTES_MAX = 400

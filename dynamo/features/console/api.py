@@ -23,7 +23,7 @@ from dynamo.http.description import Returned, about, describe
 from dynamo.http.errors import JSON, Answer, NoSuchRoute, NotForS3, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
-from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 
 LINKS = (
@@ -121,8 +121,8 @@ class ConsoleApi:
         return self._greet(request)
 
     def _greet(self, request: Request) -> Answer:
-        is_known = request.access.kind != "nobody"
-        content = _Greeting(node=self.name, cluster=self.cluster) if is_known else _Greeting()
+        is_stranger = request.access.kind == "nobody"
+        content = _Greeting() if is_stranger else _Greeting(node=self.name, cluster=self.cluster)
         return json_answer(content, headers=[_VARIES])
 
     @app.route("/console/<rest:file>", methods=["GET"])
@@ -145,7 +145,7 @@ class ConsoleApi:
         is_packed = "gzip" in (request.header(b"accept-encoding") or "")
         answer = _packed(file) if is_packed else load_files()[file]
         etag = dict(answer.headers)[b"ETag"].decode()
-        if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) == "serve":
+        if not is_known(request, etag):
             return answer
         return Answer(304, [h for h in answer.headers if h[0] != b"Content-Type"])
 

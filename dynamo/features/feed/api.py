@@ -17,8 +17,8 @@ from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.names import check_prefix
 from dynamo.rest.client_rights import rights_of
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
+from dynamo.text.moments import timestamp
 
 WAIT_S_MAX = 60.0
 """Seconds after which a reader gets an empty page, even if it would wait longer."""

@@ -37,7 +37,8 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
-from dynamo.rest.object_response import http_date, timestamp
+from dynamo.rest.object_response import http_date
+from dynamo.text.moments import timestamp
 
 ID_MAX = 255
 KEPT_MAX = 100

@@ -42,7 +42,7 @@ from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.notes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, can_lock
 from dynamo.kernel.model.record import Version
-from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import timestamp
 
 DAYS_MAX = 36_500
 YEARS_MAX = 100

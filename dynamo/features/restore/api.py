@@ -29,9 +29,8 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.json_body import read_json
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import Moment
-from dynamo.text.moments import read_moment
+from dynamo.text.moments import read_moment, timestamp
 
 AHEAD_MS = 5000
 """The time by which the clock of a client that asks for the present may be ahead."""

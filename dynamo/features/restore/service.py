@@ -36,8 +36,8 @@ from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import Moment
+from dynamo.text.moments import timestamp
 
 LOOKED_MAX = 1000
 CHANGED_MAX = 200

@@ -23,8 +23,8 @@ from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import read_attempt
+from dynamo.text.moments import timestamp
 
 _NAME = re.compile(
     r"(?=.{3,63}\Z)(?!xn--|sthree-)(?!([0-9]+\.){3}[0-9]+\Z)(?!.*(-s3alias|--[a-z]+-s3|\.mrap)\Z)"

@@ -30,9 +30,8 @@ from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import evaluate
-from dynamo.rest.object_response import timestamp
-from dynamo.rest.write_conditions import OF_WRITES, quote_tags
+from dynamo.rest.conditional_requests import OF_WRITES, evaluate, quote_tags
+from dynamo.text.moments import timestamp
 
 _SOURCE = b"x-amz-copy-source"
 _CONDITIONS = {

@@ -13,8 +13,7 @@ from dynamo.kernel.model.conditions import Refusal
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import evaluate, parse_date
-from dynamo.rest.write_conditions import has_tags, quote_tags
+from dynamo.rest.conditional_requests import evaluate, has_tags, parse_date, quote_tags
 
 HEADERS = (b"if-match", b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
 ELEMENTS = ("ETag", "Size", "LastModifiedTime")

@@ -10,7 +10,7 @@ from dynamo.features.s3.errors import DECLARATION, XML, S3Error, code_of
 from dynamo.features.s3.xml import element
 from dynamo.http.errors import Answer, NotForS3, error_headers
 from dynamo.http.errors import answer_error as answer_in_json
-from dynamo.rest.conditional_requests import RangeNotSatisfiable
+from dynamo.rest.ranges import RangeNotSatisfiable
 
 
 def answer_error(

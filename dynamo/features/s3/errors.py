@@ -22,7 +22,7 @@ from dynamo.errors import (
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.post_policy import BadFormPolicy
 from dynamo.http.errors import MethodNotAllowed, status_of
-from dynamo.rest.conditional_requests import RangeNotSatisfiable
+from dynamo.rest.ranges import RangeNotSatisfiable
 
 XML = (b"Content-Type", b"application/xml")
 DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'

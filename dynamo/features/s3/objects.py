@@ -32,6 +32,7 @@ from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, etag_of, parts_count
 from dynamo.kernel.model.record import Version
+from dynamo.rest.conditional_requests import OF_WRITES, quote_tags
 from dynamo.rest.object_response import (
     Presentation,
     header_value,
@@ -39,7 +40,6 @@ from dynamo.rest.object_response import (
     serve_despite_replacement,
     serve_version,
 )
-from dynamo.rest.write_conditions import OF_WRITES, quote_tags
 
 _OVERRIDES = {
     "response-cache-control": b"Cache-Control",

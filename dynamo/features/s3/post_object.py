@@ -23,8 +23,8 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import child_text, element, parse
 from dynamo.http.errors import Answer
 from dynamo.kernel.model.names import decode_text
+from dynamo.rest.conditional_requests import OF_WRITES
 from dynamo.rest.forms.multipart import Form, FormPart, multipart_boundary, read_field
-from dynamo.rest.write_conditions import OF_WRITES
 from dynamo.runtime.byte_source import ByteSource
 
 PARTS_MAX = 100

@@ -6,7 +6,7 @@ from collections.abc import Container
 
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, not_implemented
-from dynamo.rest.write_conditions import OF_READS
+from dynamo.rest.conditional_requests import OF_READS
 
 _REFUSED = frozenset(
     (

@@ -26,7 +26,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import timestamp
 
 operations = Operations()
 

@@ -23,8 +23,8 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
+from dynamo.text.moments import timestamp
 
 Versioning = Literal["off", "on", "paused"]
 

@@ -15,8 +15,8 @@ from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_status
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import Moment
+from dynamo.text.moments import timestamp
 
 
 class ProcessJson(msgspec.Struct):

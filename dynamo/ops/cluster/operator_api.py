@@ -46,7 +46,7 @@ from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.processes import Processes
 from dynamo.rest.client_rights import rights_of
-from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import timestamp
 
 TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
 

@@ -22,7 +22,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.ring.ring import Ring
 from dynamo.ops.cluster.ring_overview import ROWS_MAX, partitions_to_show
-from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.parameters import NO_PARAMETERS, UNCHANGED, UNLESS_KNOWN, VERSION_TAG, read_query
 
 
@@ -64,8 +64,7 @@ class RingOverviewApi:
             await self._page.get()
         etag, body = self._drawn
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
-        known = request.header(b"if-none-match")
-        if evaluate(etag, None, if_none_match=known) == "not_modified":
+        if is_known(request, etag):
             return Answer(304, headers)
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 

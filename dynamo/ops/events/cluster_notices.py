@@ -19,7 +19,7 @@ from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.events.events_api import NoticeJson
 from dynamo.ops.events.repeats import Repeats
 from dynamo.ops.events.ring_notices import RingNotices
-from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import timestamp
 
 
 class ClusterNotices:

@@ -12,8 +12,8 @@ from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.problems.rules.snapshot import Found, Partitions, Problem, Remedy, Severity
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import Moment
+from dynamo.text.moments import timestamp
 
 
 class _Problem(msgspec.Struct):

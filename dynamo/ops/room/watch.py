@@ -23,7 +23,7 @@ from dynamo.ops.cluster.operator_json import (
 )
 from dynamo.ops.room.rules import DAY_S, MemberDisk, find_capacity
 from dynamo.ops.room.store import RoomStore, usable_bytes
-from dynamo.rest.object_response import timestamp
+from dynamo.text.moments import timestamp
 
 LISTED_MAX = 100
 """The largest buckets that `GET /v1/room` lists."""

@@ -20,6 +20,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.rest.client_rights import rights_of
+from dynamo.rest.digest_headers import check_digests
 from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, refuse_query
 from dynamo.rest.forms.multipart import (
     Form,
@@ -30,7 +31,7 @@ from dynamo.rest.forms.multipart import (
     read_fields,
 )
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
-from dynamo.rest.write_headers import FORM, META_PREFIX, check_digests, read_stored, refuse_unheeded
+from dynamo.rest.write_headers import FORM, META_PREFIX, read_stored, refuse_unheeded
 from dynamo.runtime.byte_source import ByteSource
 
 

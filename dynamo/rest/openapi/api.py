@@ -15,7 +15,7 @@ from dynamo.http.description import Returned, describe
 from dynamo.http.errors import JSON, Answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
-from dynamo.rest.conditional_requests import evaluate
+from dynamo.rest.conditional_requests import is_known
 from dynamo.rest.openapi.document import MoreErrors, Security, build_document
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.runtime.worker_threads import Run
@@ -54,7 +54,7 @@ class OpenApi:
                 self._built = await self.in_thread(self._build)
         etag, body = self._built
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
-        if evaluate(etag, None, if_none_match=request.header(b"if-none-match")) != "serve":
+        if is_known(request, etag):
             return Answer(304, headers)
         return Answer(200, [(b"Content-Type", JSON), *headers], body)
 

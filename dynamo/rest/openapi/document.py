@@ -23,8 +23,7 @@ from dynamo.http.description import (
     about,
     description_of,
 )
-from dynamo.http.error_json import FailureJson, ProblemDocument
-from dynamo.http.errors import JSON, PROBLEM
+from dynamo.http.errors import JSON, PROBLEM, FailureJson, ProblemDocument, is_under_v1
 from dynamo.rest.object_response import UNTYPED
 from dynamo.rest.openapi.schemas import Schemas, for_clients
 from dynamo.rest.parameters import BucketName, FileName
@@ -187,7 +186,7 @@ class _Builder:
         return {media: {"schema": self.schemas.of(kind)} for media, kind in by_media.items()}
 
     def _responses(self, path: str, method: str, route: RouteDescription) -> dict[str, Any]:
-        is_problem = path == "/v1" or path.startswith("/v1/")
+        is_problem = is_under_v1(path.encode())
         body = {PROBLEM.decode(): ProblemDocument} if is_problem else FailureJson
         common = _OF_ALL | (_OF_BROWSERS if route.is_for_browsers else {})
         common |= {} if method in ("GET", "HEAD") else _OF_CHANGES

@@ -23,9 +23,10 @@ from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.json_body import decode_body
-from dynamo.rest.object_response import COORDINATOR, header_value, timestamp
+from dynamo.rest.object_response import COORDINATOR, header_value
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
 from dynamo.rest.write_headers import read_small, refuse_unheeded
+from dynamo.text.moments import timestamp
 from dynamo.text.values import SIZE
 
 PROPERTIES_BYTES_MAX = 4096

@@ -36,7 +36,6 @@ from dynamo.rest.object_response import (
     node_headers,
     serve_despite_replacement,
     serve_version,
-    timestamp,
 )
 from dynamo.rest.parameters import (
     READ_OPTIONS,
@@ -45,11 +44,11 @@ from dynamo.rest.parameters import (
     WRITE_OPTIONS,
     Moment,
     read_attempt,
-    read_condition,
     read_options,
     read_query,
 )
 from dynamo.rest.v1.listing import ListingApi
+from dynamo.rest.write_conditions import read_condition
 from dynamo.rest.write_headers import (
     CONTEXT,
     CONTEXT_HEADERS,
@@ -58,6 +57,7 @@ from dynamo.rest.write_headers import (
     read_upload,
     refuse_unheeded,
 )
+from dynamo.text.moments import timestamp
 
 _GET_PARAMETERS: Named = {
     "version": about(str, "The id of one of several concurrent versions, or of an old version."),

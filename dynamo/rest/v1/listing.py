@@ -14,7 +14,6 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.names import decode_bucket
-from dynamo.rest.object_response import timestamp
 from dynamo.rest.parameters import (
     PAGE_LIMIT,
     PREFIX,
@@ -24,6 +23,7 @@ from dynamo.rest.parameters import (
     read_options,
     read_query,
 )
+from dynamo.text.moments import timestamp
 
 LIST_LIMIT_MAX = 1000
 

@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config import ConfigError, build
 from dynamo.features.access.audit_log import REFUSALS_MAX, AuditLog
-from dynamo.features.access.gate import WithoutOperators
 from dynamo.features.access.service import build_audit
 from dynamo.http.description import describe
 from dynamo.http.errors import Answer
+from dynamo.http.gate import WithoutOperators
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
 from tests.features.access.test_access import Node

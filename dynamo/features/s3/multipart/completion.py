@@ -46,8 +46,8 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import list_key
 from dynamo.kernel.model.record import RETRY_KEY_BYTES, Version
+from dynamo.rest.conditional_requests import OF_WRITES
 from dynamo.rest.parameters import read_attempt
-from dynamo.rest.write_conditions import OF_WRITES
 from dynamo.runtime.outcomes import results_in_batches
 
 PART_BYTES_MIN = 5 * 1024 * 1024

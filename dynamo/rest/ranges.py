@@ -1,0 +1,66 @@
+"""Byte ranges for GET and HEAD (RFC 9110 §14).
+
+One range in bytes is supported. A client that asks for several ranges, or for another unit, gets
+the whole file, as §14.2 allows.
+
+`werkzeug.http` would refuse `bytes=-100` for a shorter file, and ignore `bytes=-0`. The RFC and AWS
+do the opposite.
+"""
+
+from __future__ import annotations
+
+import re
+
+from dynamo.errors import CallersFault
+
+_SINGLE = re.compile(r"bytes=[ \t]*(\d*)-(\d*)[ \t]*", re.ASCII | re.IGNORECASE)
+_DIGITS_MAX = 18
+"""A number with more digits is beyond any file's size. To convert a very long one would be slow."""
+
+
+class RangeNotSatisfiable(CallersFault):
+    """A range that contains no byte of the file, which has `size` bytes."""
+
+    code = "unsatisfiable_range"
+    http_status = 416
+
+    def __init__(self, size: int) -> None:
+        super().__init__(f"The range lies outside the file, which has {size} bytes.")
+        self.size = size
+        self.http_headers = ((b"Content-Range", b"bytes */%d" % size),)
+
+
+def parse_range(header: str, size: int) -> tuple[int, int] | None:
+    """Return the first byte of the range in `header` and the byte behind its last one.
+
+    Return None if the whole file is to be sent. Raise `RangeNotSatisfiable` if the range has no
+    byte of the file.
+    """
+    found = _SINGLE.fullmatch(header)
+    if found is None:
+        return None
+    first, last = map(_number, found.groups())
+    if first is None and last is not None:
+        start, stop = max(0, size - last), size  # `bytes=-N` are the last N bytes.
+    elif first is not None and (last is None or first <= last):
+        start, stop = first, size if last is None else min(last + 1, size)
+    else:
+        return None
+    if start >= size:
+        raise RangeNotSatisfiable(size)
+    return start, stop
+
+
+def applies(if_range: str | None, etag: str) -> bool:
+    """Return True if `If-Range` allows a range to be sent (§13.1.5).
+
+    It must have the file's ETag. Otherwise the client may have bytes of another version, and needs
+    the whole file. A date proves nothing, because a file can change twice in a second (§8.8.2.2).
+    """
+    return if_range is None or if_range == etag
+
+
+def _number(digits: str) -> int | None:
+    if not digits:
+        return None
+    return int(digits) if len(digits) <= _DIGITS_MAX else 10**_DIGITS_MAX
