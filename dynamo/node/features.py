@@ -148,7 +148,7 @@ class Features:
         from dynamo.node.s3_port import build_s3  # It takes long to load.
 
         kernel, config = self._kernel, self._preparation.config
-        return build_s3(kernel, config, self.access.gate, self.encryption, self.changes)
+        return build_s3(kernel, config, self.access, self.encryption, self.changes)
 
 
 def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Acceptor) -> None:

@@ -6,7 +6,7 @@ Only a node with that port imports this module, because those of S3 take long to
 from __future__ import annotations
 
 from dynamo.config import Config
-from dynamo.features.access.gate import Gate
+from dynamo.features.access.service import AccessControl
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.lifecycle import s3_operations as lifecycle
@@ -20,14 +20,14 @@ from dynamo.kernel.assembly.kernel import Kernel
 
 
 def build_s3(
-    kernel: Kernel, config: Config, gate: Gate | None, encryption: Encryption, feed: Feed
+    kernel: Kernel, config: Config, access: AccessControl, encryption: Encryption, feed: Feed
 ) -> ApiRoutes:
     """Return the web application of the S3 port."""
     rng, notifications = kernel.env.dice(), Notifications(config.events.webhooks, feed)
     store = S3Store(
         coordinator=kernel.coordinator,
         new_id=lambda: rng.randbytes(16).hex(),
-        users=kernel.storage.buckets.access.keys,
+        users=access.keys.table.keys,
         wall_clock=kernel.cluster.agreed_clock,
         in_thread=kernel.env.in_thread,
         encryption=encryption,
@@ -42,4 +42,4 @@ def build_s3(
         *mirrors.operations,
     )
     names = frozenset(name.lower() for name in (*config.host_names, "localhost"))
-    return S3Api(store, gate, names, operations).app
+    return S3Api(store, access.gate, names, operations).app
