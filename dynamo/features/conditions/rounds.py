@@ -60,8 +60,7 @@ class Round:
         until: float,
     ) -> None:
         self._replication = replication = replicas.replication
-        self._preferences, self._pace = replicas.preferences, replicas.reader.lateness
-        self._until = until
+        self._preferences, self._until = replicas.preferences, until
         self.blank, self.quorum, self.since = blank, quorum, since
         self.record_id = (blank.bucket_id, blank.key)
         self._layout = replication.view.layout
@@ -138,7 +137,7 @@ class Round:
         replication = self._replication
         if replication.view.layout != self._layout:
             raise RoundLost(0)
-        votes = _Vote(replication, self._pace, ask, self._owners, self.since, first=self._voters)
+        votes = _Vote(replication, ask, self._owners, self.since, first=self._voters)
         await votes.run("write", self._until)
         if votes.outbid is not None:
             raise RoundLost(votes.outbid.ballot)

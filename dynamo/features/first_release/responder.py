@@ -37,7 +37,7 @@ class FirstReleaseRequests:
 
     async def _write(self, op: Coordinate) -> CoordinateReply:
         self._require_joined()
-        age_s = (self.writer.stamps.wall_ms() - wall_ms_of(op.stamp)) / 1000
+        age_s = (self.writer.replication.stamps.wall_ms() - wall_ms_of(op.stamp)) / 1000
         if age_s > FORWARD_S and self.buckets.view.was_away():
             # The sender has asked another node since. This try could replace a newer write.
             raise NotReady("This node stood still while the write waited for it.")

@@ -17,9 +17,7 @@ from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfe
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.context_tokens import tokens_of_cluster
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.writes import WriteCoordinator
@@ -47,19 +45,16 @@ def build_coordinator(
     """
     view, clock, records, rng = cluster.view, env.reactor, storage.records, env.dice()
     defaults, secrets = defaults_of(settings), settings.cluster.listed_secrets
-    preferences = PreferenceCache(view)
-    stamps, dependencies = StampClock(storage.hybrid, cluster.wall_ms), replica.read_dependencies
-    reader = ReadCoordinator(view, preferences, records, dependencies, clock, env.metrics)
+    stamps = StampClock(storage.hybrid, cluster.wall_ms)
+    replication = ReplicationContext(
+        view, records, replica.read_dependencies, clock, stamps, env.metrics, records.in_flight
+    )
     writer = WriteCoordinator(
-        replication=ReplicationContext(view, records, clock, env.metrics, records.in_flight),
-        preferences=preferences,
-        reader=reader,
+        replication=replication,
         reserver=replica.reserver,
-        read_dependencies=dependencies,
         doubtful_buckets=storage.buckets.doubtful,
         is_listened=partial(_is_listened, seams, storage, cluster),
         older=cluster.older,
-        stamps=stamps,
     )
     buckets = BucketCoordinator(
         view=view,
@@ -73,7 +68,7 @@ def build_coordinator(
         stamps=stamps,
     )
     _answer(replica.local, writer, buckets)
-    replicas = Replicas(buckets, writer, reader, rng)
+    replicas = Replicas(buckets, writer, rng)
     bodies = _bodies(settings, view, clock, rng, budget)
     tokens = tokens_of_cluster(secrets, view, cluster.older)
     return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))

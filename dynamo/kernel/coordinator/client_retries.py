@@ -21,8 +21,6 @@ from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.actors import node_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.quorum.poll import Inquiry
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire import peer_messages
 
@@ -33,7 +31,6 @@ class ClientRetries:
 
     replication: ReplicationContext
     reader: ReadCoordinator
-    lateness: TimeoutQueue
 
     async def look(self, order: WriteOrder, preference: PreferenceList) -> ReplicaAnswers:
         """Return what most replicas hold of the key, or as many as answer in time."""
@@ -55,8 +52,7 @@ class ClientRetries:
         record = await self._fetch(order, knowing)
         _require_newest(order, record)
         version = record.version_of(order.write)
-        record_id = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, record_id, order.quorum, preference, since)
+        spread = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)
         spread.start(record)
         await spread.answered
         node = node_of(version.actor) if version else self.replication.view.name
@@ -64,9 +60,8 @@ class ClientRetries:
 
     async def _fetch(self, order: WriteOrder, names: Sequence[str]) -> Record:
         """Return the record of a node in `names` that knows the write, with its content."""
-        view, quorum = self.replication.view, order.quorum
-        op = peer_messages.Read(order.bucket_id, order.key, True)
-        inquiry = Inquiry(lambda name: view.replica(name).call(op), names, 1, self.lateness)
+        quorum = order.quorum
+        inquiry = self.replication.inquire(names, peer_messages.Read(*order.record_id, True))
         await inquiry.start(quorum.timeout)
         for reply in inquiry.answers.values():
             assert isinstance(reply, peer_messages.ReadReply)

@@ -10,7 +10,6 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.quorum.poll import Inquiry
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 
@@ -24,7 +23,6 @@ class MajorityInquiry(Inquiry[Any]):
     def __init__(
         self,
         replication: ReplicationContext,
-        pace: TimeoutQueue,
         ask: Callable[[str], Deferred[Any]],
         preference: PreferenceList,
         since: int,
@@ -42,7 +40,7 @@ class MajorityInquiry(Inquiry[Any]):
                 is_away = name != me and not view.is_healthy(name)
                 costs[name] = (name not in first, name != me, is_away, name < me, name)
         names: Sequence[str] = sorted(costs, key=costs.__getitem__)
-        Inquiry.__init__(self, ask, names, 0, pace)
+        Inquiry.__init__(self, ask, names, 0, replication.pace)
 
     async def run(self, operation: str, until: float) -> None:
         """Return when a majority has answered.

@@ -9,16 +9,12 @@ from __future__ import annotations
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReplicaAnswers
-from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.quorum.barriers import WorkInFlight
+from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
@@ -33,11 +29,7 @@ log = make_logger()
 class ReadRepair:
     """The part of a node that repairs outdated replicas after a read."""
 
-    view: ClusterView
-    preferences: PreferenceCache
-    clock: IReactorTime
-    metrics: Metrics
-    in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
+    replication: ReplicationContext
     _under_way: int = 0
 
     def repair(
@@ -55,31 +47,34 @@ class ReadRepair:
         record = answers.record
         if any(version.stripped for version in record.versions):
             return  # The read did not need the contents, and fetching them would cost too much.
-        owners = self.preferences.preference_list(bucket_id, key, quorum.kept, quorum.strict).owners
+        prefer = self.replication.preferences.preference_list
+        owners = prefer(bucket_id, key, quorum.kept, quorum.strict).owners
         merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)
         for name, known in answers.records.items():
             if name not in owners or known.has_same_versions(record):
                 continue
             if self._under_way >= UNDER_WAY_MAX:
-                self.metrics.operation_ended("repair", "skipped")
+                self.replication.metrics.operation_ended("repair", "skipped")
                 continue
             self._under_way += 1
-            self.in_flight.enter(since)
-            self.clock.callLater(0, self._send, name, merge, since)  # The client comes first.
+            self.replication.in_flight.enter(since)
+            # The client comes first.
+            self.replication.clock.callLater(0, self._send, name, merge, since)
 
     def _send(self, name: str, merge: peer_messages.Merge, since: int) -> None:
-        sent = Deferred.fromCoroutine(deliver_record(self.view, self.view.replica(name), merge))
+        view = self.replication.view
+        sent = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
         sent.addCallbacks(self._mended, self._failed)
         sent.addErrback(
             lambda f: log.failure("A bug in this program stopped a read repair", failure=f)
         )
-        sent.addBoth(lambda _: self.in_flight.leave(since))
+        sent.addBoth(lambda _: self.replication.in_flight.leave(since))
 
     def _mended(self, _: None) -> None:
         self._under_way -= 1
-        self.metrics.operation_ended("repair", "ok")
+        self.replication.metrics.operation_ended("repair", "ok")
 
     def _failed(self, failure: Failure) -> None:
         self._under_way -= 1
         failure.trap(DynamoError)
-        self.metrics.operation_ended("repair", "failed")
+        self.replication.metrics.operation_ended("repair", "failed")

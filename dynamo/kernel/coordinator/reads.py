@@ -21,22 +21,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, QuorumNotMet
-from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
-from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import BegunRead
-from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.log import make_logger
@@ -66,18 +60,7 @@ class ReplicaAnswers(msgspec.Struct, frozen=True):
 class ReadCoordinator:
     """The part of a node that reads keys for its clients."""
 
-    view: ClusterView
-    preferences: PreferenceCache
-    records: RecordStore
-    """This node's own records."""
-    read_dependencies: ReadDependencies
-    """Knows the members which must answer too before this node's own record counts."""
-    clock: IReactorTime
-    metrics: Metrics
-    lateness: TimeoutQueue = attrs.field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self.lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
+    replication: ReplicationContext
 
     async def read(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, full: bool
@@ -87,14 +70,13 @@ class ReadCoordinator:
         If `full` is true, the versions that a client sees come with their bytes. Raises
         `QuorumNotMet`.
         """
-        read = QuorumRead(self, bucket_id, key, quorum)
+        read = QuorumRead(self.replication, bucket_id, key, quorum)
         await read.start()
         found = read.result()
         for version in found.record.versions if full else ():
             if version.stripped:
                 record = await fetch_contents(
-                    self.view,
-                    self.lateness,
+                    self.replication,
                     (bucket_id, key),
                     found.record,
                     found.records,
@@ -111,7 +93,7 @@ class ReadCoordinator:
 
         Raises `QuorumNotMet`.
         """
-        read = QuorumRead(self, bucket_id, key, quorum, with_bytes=False)
+        read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False)
         await read.start()
         return read.result().record
 
@@ -123,7 +105,7 @@ class ReadCoordinator:
         This is for a write that the client repeats. The records have no content. With a strict
         quorum, raise `QuorumNotMet` if too few answers count.
         """
-        read = QuorumRead(self, bucket_id, key, quorum, with_bytes=False, replaces=True)
+        read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
         await read.start()
         return read.result(needs_quorum=quorum.strict)
 
@@ -135,7 +117,7 @@ class ReadCoordinator:
         `QuorumNotMet` instead.
         """
         quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, LOOK_S))
-        read = QuorumRead(self, bucket_id, key, quorum, with_bytes=False, replaces=True)
+        read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
         await read.start()
         if read.tally.verdict != "won" and not quorum.strict:
             return EMPTY
@@ -152,7 +134,7 @@ class QuorumRead(Poll[str, PeerReply]):
 
     def __init__(
         self,
-        reader: ReadCoordinator,
+        replication: ReplicationContext,
         bucket_id: bytes,
         key: bytes,
         quorum: QuorumOptions,
@@ -160,16 +142,18 @@ class QuorumRead(Poll[str, PeerReply]):
         with_bytes: bool = True,
         replaces: bool = False,
     ) -> None:
-        Poll.__init__(self, reader.clock, reader.lateness)
-        self._reader, self._record_id = reader, (bucket_id, key)
+        Poll.__init__(self, replication.clock, replication.pace)
+        self._replication, self._record_id = replication, (bucket_id, key)
         self._quorum, self._replaces = quorum, replaces
-        preference = reader.preferences.preference_list(bucket_id, key, quorum.n, quorum.strict)
+        preference = replication.preferences.preference_list(
+            bucket_id, key, quorum.n, quorum.strict
+        )
         self._order = names = self._cheapest_first(preference)
         self._gone: list[str] = []
         """Owners that seem to be down. They are asked last: a late answer is better than none."""
         fallbacks, self._at_once = NOBODY, quorum.r
         if not preference.all_healthy:
-            is_healthy = reader.view.is_healthy
+            is_healthy = replication.view.is_healthy
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
             # Healthy owners first, fallbacks last. Equal nodes stay in their order.
             names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
@@ -198,7 +182,7 @@ class QuorumRead(Poll[str, PeerReply]):
         that joins a waiting batch costs little. Nodes whose copies do not stay come last, because
         they may lack the file (`QuorumOptions.kept`).
         """
-        view, quorum, costs = self._reader.view, self._quorum, {}
+        view, quorum, costs = self._replication.view, self._quorum, {}
         for name in preference.names_in_ring:
             if name in preference.owners[quorum.kept :]:
                 costs[name] = 4
@@ -206,7 +190,7 @@ class QuorumRead(Poll[str, PeerReply]):
                 costs[name] = 3 if self._members_awaited() else 0
             else:
                 costs[name] = 2 - view.replica(name).is_batching
-        if costs and quorum.r > 1 and self._reader.records.preloader.is_needed:
+        if costs and quorum.r > 1 and self._replication.records.preloader.is_needed:
             costs[preference.names_in_ring[0]] = 0  # The node that is asked first sends the bytes.
         return sorted(costs, key=costs.__getitem__)
 
@@ -237,7 +221,7 @@ class QuorumRead(Poll[str, PeerReply]):
         They are asked even if this node believes they are down, because the replica may know
         better.
         """
-        view = self._reader.view
+        view = self._replication.view
         for name in awaiting:
             if name not in self._all and name not in self.tally.hint_holders:
                 self.tally.hint_holders.add(name)
@@ -261,7 +245,7 @@ class QuorumRead(Poll[str, PeerReply]):
         order.remove(name)
         self.tally.unasked = len(self._order)
         self.tally.spare = len(self._order) + len(self._gone)
-        view = self._reader.view
+        view = self._replication.view
         if name == view.name:
             self._ask_here(name)
         else:
@@ -272,14 +256,14 @@ class QuorumRead(Poll[str, PeerReply]):
         # Only the first replica is asked for the bytes, the others only for their versions.
         full, self._have_bytes = not self._have_bytes, True
         read = peer_messages.Read(*self._record_id, full, self._quorum.strict, self._replaces)
-        self.ask(name, self._reader.view.replica(name).call(read))
+        self.ask(name, self._replication.view.replica(name).call(read))
 
     def _ask_here(self, name: str) -> None:
         """Read this node's own record. If the disk is slow, another thread reads it first.
 
         If other nodes have to answer too, a fast disk reads the body until then.
         """
-        full, records = not self._have_bytes, self._reader.records
+        full, records = not self._have_bytes, self._replication.records
         if full and self._quorum.r > 1 and not self._replaces:
             begun = records.begin_read(*self._record_id)
             # If this copy counts only together with others, they have to be asked at once.
@@ -294,7 +278,7 @@ class QuorumRead(Poll[str, PeerReply]):
         begun, self._begun = self._begun, None
         if begun is None:
             return
-        name = self._reader.view.name
+        name = self._replication.view.name
         try:
             record = begun.finish()
         except Corrupt:
@@ -306,7 +290,7 @@ class QuorumRead(Poll[str, PeerReply]):
 
     def _read_here(self, name: str, full: bool) -> None:
         try:
-            found = self._reader.records.fetch(
+            found = self._replication.records.fetch(
                 *self._record_id, whole=full, replaces=self._replaces
             )
         except Corrupt as error:
@@ -345,20 +329,22 @@ class QuorumRead(Poll[str, PeerReply]):
             self._ask_hint_holders(awaiting)
 
     def _members_awaited(self) -> tuple[str, ...]:
-        return self._reader.read_dependencies.members_awaited(*self._record_id, self._quorum.strict)
+        return self._replication.read_dependencies.members_awaited(
+            *self._record_id, self._quorum.strict
+        )
 
     def note_answer(self, name: str, answer: PeerReply) -> None:
         assert isinstance(answer, peer_messages.ReadReply)
         if self._begun is not None:
             self._finish_begun()
-        self._reader.metrics.operation_ended("read", "ok")
+        self._replication.metrics.operation_ended("read", "ok")
         self.tally.add_answer(name, answer.record, answer.awaiting)
         if answer.awaiting and not self.is_over:
             self._ask_hint_holders(answer.awaiting)
 
     def note_error(self, name: str, error: BaseException) -> None:
         self._finish_begun()
-        self._reader.metrics.operation_ended("read", "failed")
+        self._replication.metrics.operation_ended("read", "failed")
         self.tally.add_fault(name, str(error))
         Poll.note_error(self, name, error)
 
@@ -369,7 +355,7 @@ class QuorumRead(Poll[str, PeerReply]):
         self._finish_begun()
         if self.is_enough():
             return ASK_NEXT_AFTER_S
-        self._reader.metrics.operation_ended("read", "late")
+        self._replication.metrics.operation_ended("read", "late")
         self.tally.patient = left_s > self._quorum.timeout - PATIENCE_S
         return Poll.note_silence(self, left_s)
 
@@ -387,8 +373,7 @@ def _not_loaded(failure: Failure) -> None:
 
 
 async def fetch_contents(
-    view: ClusterView,
-    pace: TimeoutQueue,
+    replication: ReplicationContext,
     record_id: RecordId,
     record: Record,
     copies: Mapping[str, Record],
@@ -402,15 +387,11 @@ async def fetch_contents(
     It is the merge of `copies`. The nodes in `others` have sent none, and are asked last. If a
     version was replaced since, the newer one takes its place.
     """
-
-    def ask(name: str) -> Deferred[PeerReply]:
-        return view.replica(name).call(peer_messages.Read(*record_id, True))
-
-    names, until = [*copies, *others], pace.clock.seconds() + quorum.timeout
+    names, until = [*copies, *others], replication.clock.seconds() + quorum.timeout
     while lacking := {v.id for v in wanted(record) if v.stripped}:
         names = [n for n in names if n not in copies or _has_any(copies[n], lacking)]
-        inquiry = Inquiry(ask, names, 1, pace)
-        await inquiry.start(until - pace.clock.seconds())
+        inquiry = replication.inquire(names, peer_messages.Read(*record_id, True))
+        await inquiry.start(until - replication.clock.seconds())
         if not inquiry.answers:
             why = str(inquiry.error or "no replica could send the file's bytes")
             raise QuorumNotMet("read", 0, 1, why)

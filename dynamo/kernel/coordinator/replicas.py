@@ -15,7 +15,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions, resolve_options
 from dynamo.kernel.coordinator.read_repair import ReadRepair
-from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaAnswers
+from dynamo.kernel.coordinator.reads import ReplicaAnswers
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.coordinator.scans import MergedScan, Scanner
 from dynamo.kernel.coordinator.write_back import WriteBack
@@ -35,32 +35,22 @@ T = TypeVar("T")
 class Replicas:
     """The replicas of all buckets and records, as this node reaches them."""
 
-    def __init__(
-        self,
-        buckets: BucketCoordinator,
-        writer: WriteCoordinator,
-        reader: ReadCoordinator,
-        rng: Random,
-    ) -> None:
-        self.buckets, self.writer, self.reader, self.rng = buckets, writer, reader, rng
+    def __init__(self, buckets: BucketCoordinator, writer: WriteCoordinator, rng: Random) -> None:
+        self.buckets, self.writer, self.reader, self.rng = buckets, writer, writer.reader, rng
         self.replication = replication = writer.replication
-        self.view, self.clock = view, clock = replication.view, replication.clock
-        self.preferences = preferences = writer.preferences
-        self.in_flight = replication.in_flight
-        """The requests in progress. If the ring has changed, previous owners delete their copies
-        only after every request that began before has ended."""
-        self.totals = BucketTotals(view, clock, buckets.defaults)
-        self.scanner = Scanner(view, clock, reader)
-        self.repairer = ReadRepair(view, preferences, clock, replication.metrics, self.in_flight)
-        self.write_back = WriteBack(replication, preferences, writer.stamps, reader.lateness)
+        self.view, self.clock = replication.view, replication.clock
+        self.preferences, self.in_flight = replication.preferences, replication.in_flight
+        self.totals = BucketTotals(self.view, self.clock, buckets.defaults)
+        self.scanner = Scanner(self.view, self.clock, self.reader)
+        self.repairer, self.write_back = ReadRepair(replication), WriteBack(replication)
 
     def wall_ms(self) -> int:
         """Return the time, in milliseconds since 1970."""
-        return self.writer.stamps.wall_ms()
+        return self.replication.stamps.wall_ms()
 
     def stamp(self, after: int = 0) -> int:
         """Return a new stamp of this node's hybrid clock, which is higher than `after`."""
-        return self.writer.stamps.tick(after)
+        return self.replication.stamps.tick(after)
 
     def write_id(self, attempt: Attempt | None) -> bytes:
         """Return the id of a write: the one that all tries of its request share, or a new one."""

@@ -11,7 +11,7 @@ rings, and each of them needs W acknowledgements (`dynamo.kernel.ring.layout.lay
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Any
 
@@ -22,18 +22,21 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, MissingChunks, PeerUnreachable, QuorumNotMet, StorageFull
+from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.transfer import deliver_record, tell_until_heard
 from dynamo.kernel.ring.preference_list import PreferenceList, Target
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerReply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply
 from dynamo.log import make_logger
 
@@ -45,18 +48,32 @@ log = make_logger()
 
 @attrs.define(eq=False)
 class ReplicationContext:
-    """The parts of this node that a `ReplicaFanOut` uses."""
+    """The parts of this node that all reads and writes of records use."""
 
     view: ClusterView
     records: RecordStore
+    """This node's own records."""
+    read_dependencies: ReadDependencies
+    """Knows the members that may have writes which this node has lost or missed."""
     clock: IReactorTime
+    stamps: StampClock
     metrics: Metrics
     in_flight: WorkInFlight
-    """The requests in progress. Previous owners keep data that one of them may still need."""
-    lateness: TimeoutQueue = attrs.field(init=False)
+    """The requests in progress. If the ring has changed, previous owners delete their copies only
+    after every request that began before has ended."""
+    preferences: PreferenceCache = attrs.field(init=False)
+    pace: TimeoutQueue = attrs.field(init=False)
+    """Its time-outs say when the next node is asked as well."""
+    fallback_pace: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.lateness = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
+        self.preferences = PreferenceCache(self.view)
+        self.pace = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
+        self.fallback_pace = TimeoutQueue(self.clock, FALLBACK_AFTER_S)
+
+    def inquire(self, names: Sequence[str], request: PeerRequest, needed: int = 1) -> Inquiry[Any]:
+        """Return a question to these nodes, in this order, of which `needed` have to answer."""
+        return Inquiry(lambda name: self.view.replica(name).call(request), names, needed, self.pace)
 
 
 class RingWrite:
@@ -107,7 +124,7 @@ class ReplicaFanOut(Poll[Target, PeerReply]):
         preference: PreferenceList,
         since: int,
     ) -> None:
-        Poll.__init__(self, replication.clock, replication.lateness)
+        Poll.__init__(self, replication.clock, replication.fallback_pace)
         self._replication, self._record_id, self._quorum = replication, record_id, quorum
         self._since = replication.in_flight.enter(since)
         self._rings = [RingWrite(preference, quorum.w)]

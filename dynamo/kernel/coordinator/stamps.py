@@ -11,27 +11,25 @@ from collections.abc import Sequence
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 
 
 async def read_stamps(
-    view: ClusterView,
+    replication: ReplicationContext,
     question: StampRead,
     owners: Sequence[str],
     asked: str,
     quorum: QuorumOptions,
-    lateness: TimeoutQueue,
 ) -> StampReply:
     """Return the highest stamp that most `owners` hold, and whether one of them knows the write.
 
     The stamps of the node `asked` are known already. With a sloppy quorum, this returns after a
     moment even if too few owners have answered. With a strict one, it raises `QuorumNotMet`.
     """
-    needed = majority(len(owners)) - (asked in owners)
+    view, needed = replication.view, majority(len(owners)) - (asked in owners)
     if needed <= 0:
         return StampReply(0)
 
@@ -41,7 +39,7 @@ async def read_stamps(
         return not view.is_healthy(name), not view.replica(name).is_batching, name < asked, name
 
     names = sorted([name for name in owners if name != asked], key=cost)
-    inquiry = Inquiry(lambda name: view.replica(name).call(question), names, needed, lateness)
+    inquiry = replication.inquire(names, question, needed)
     patience = quorum.timeout if quorum.strict else min(quorum.timeout, 2 * ASK_NEXT_AFTER_S)
     await inquiry.start(patience)
     if quorum.strict and len(inquiry.answers) < needed:

@@ -15,14 +15,12 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX
 from dynamo.kernel.coordinator.majority import MajorityInquiry
-from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import fetch_contents
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.message import PeerReply
@@ -38,10 +36,6 @@ class WriteBack:
     """The part of a node that makes sure that a majority has what a request has seen."""
 
     replication: ReplicationContext
-    preferences: PreferenceCache
-    stamps: StampClock
-    pace: TimeoutQueue
-    """Its time-outs say when the next owner is asked as well."""
 
     async def confirm(
         self,
@@ -58,7 +52,7 @@ class WriteBack:
         """
         if not record.has_history() or any(version.is_settled for version in record.versions):
             return ()  # No owner has anything older.
-        view, until = self.replication.view, self.pace.clock.seconds() + quorum.timeout
+        view, until = self.replication.view, self.replication.clock.seconds() + quorum.timeout
         owners = self._owners(record_id, record, quorum)
         latest = quorum.keeps_latest
         having = [name for name, copy in copies.items() if _has_all(copy, record, latest)]
@@ -67,22 +61,22 @@ class WriteBack:
         having += await self._find_copies(record_id, record, owners, copies, having, latest)
         if owners.majorities.is_met(set(having)):
             return ()
-        whole = await fetch_contents(view, self.pace, record_id, record, copies, quorum)
+        whole = await fetch_contents(self.replication, record_id, record, copies, quorum)
         merge = Merge(*record_id, whole, latest)
 
         def send(name: str) -> Deferred[object]:
             return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
 
-        sent = MajorityInquiry(self.replication, self.pace, send, owners, since, done=having)
+        sent = MajorityInquiry(self.replication, send, owners, since, done=having)
         await sent.run("read", until)
         return tuple(sent.answers)
 
     def _owners(self, record_id: RecordId, record: Record, quorum: QuorumOptions) -> PreferenceList:
         """Return the owners in the rings that must have a record."""
-        owners = self.preferences.preference_list(*record_id, quorum.copies, True)
+        owners = self.replication.preferences.preference_list(*record_id, quorum.copies, True)
         if owners.second_ring is None or all(v.size <= INLINE_MAX for v in record.versions):
             return owners
-        is_old = wall_ms_of(record.newest_stamp()) < self.stamps.wall_ms() - SETTLED_MS
+        is_old = wall_ms_of(record.newest_stamp()) < self.replication.stamps.wall_ms() - SETTLED_MS
         return attrs.evolve(owners, second_ring=None) if is_old else owners
 
     async def _find_copies(

@@ -11,7 +11,7 @@ from dynamo.kernel.coordinator.client_left import never_leaves
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.hosts import spoken_member
-from dynamo.kernel.model.record import Context, Record, Version
+from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 
@@ -35,6 +35,10 @@ class WriteOrder(msgspec.Struct, frozen=True):
     """A stamp that the new version's stamp must exceed."""
     is_new_key: bool = False
     """True if nobody can have written this key before."""
+
+    @property
+    def record_id(self) -> RecordId:
+        return self.bucket_id, self.key
 
     @property
     def competes_by_stamp(self) -> bool:

@@ -22,25 +22,20 @@ from functools import partial
 
 import attrs
 from msgspec.structs import replace
-from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, StorageFault, StorageFull
 from dynamo.kernel.coordinator.client_left import require_client
 from dynamo.kernel.coordinator.client_retries import ClientRetries
 from dynamo.kernel.coordinator.older_members import OlderMembers
-from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.stamps import read_stamps
 from dynamo.kernel.coordinator.write_order import WriteOrder, require_reachable
 from dynamo.kernel.model import isolated_writes
-from dynamo.kernel.model.hybrid_clock import StampClock
-from dynamo.kernel.model.record import EMPTY, Context, Record, join_contexts
+from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MAX, VERSIONS_NOTED, check_growth
-from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Inquiry, Poll
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
-from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S, Poll
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.state.dot_reservations import Disowned, DotReserver
 from dynamo.kernel.wire import peer_messages
@@ -63,30 +58,20 @@ class WriteCoordinator:
     """The part of a node that writes for its clients and reserves dots for other nodes."""
 
     replication: ReplicationContext
-    preferences: PreferenceCache
-    reader: ReadCoordinator
-    """Finds the earlier tries of a request that a client repeats."""
     reserver: DotReserver
-    stamps: StampClock
-    read_dependencies: ReadDependencies
-    """Knows the owners that may have writes which this node has lost or missed."""
     doubtful_buckets: Container[bytes] = ()
     """The ids of the buckets that an earlier deletion may still end."""
     is_listened: Callable[[bytes], bool] = lambda bucket_id: False
     """A function that returns True for the id of a bucket whose feed somebody reads."""
     older: OlderMembers | None = None
+    reader: ReadCoordinator = attrs.field(init=False)
     retries: ClientRetries = attrs.field(init=False)
-    _lateness: TimeoutQueue = attrs.field(init=False)
     _renewed_at: float = -RENEWAL_S
     """Time at which the node last took a new actor name because too many dots were open."""
 
     def __attrs_post_init__(self) -> None:
-        self._lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
-        self.retries = ClientRetries(self.replication, self.reader, self._lateness)
-
-    @property
-    def clock(self) -> IReactorTime:
-        return self.replication.clock
+        self.reader = ReadCoordinator(self.replication)
+        self.retries = ClientRetries(self.replication, self.reader)
 
     async def write(self, order: WriteOrder) -> WriteResult:
         """Store a version or delete a file, and return when W replicas have acknowledged.
@@ -95,20 +80,20 @@ class WriteCoordinator:
         the client repeats a write that a newer one has replaced.
         """
         replication, quorum = self.replication, order.quorum
+        preferences = replication.preferences
         if self.older is not None and self.older.would_damage(order):
             await self.older.shut_out("this kind of file")
-        stamp = self.stamps.tick(after=order.after)
+        stamp = replication.stamps.tick(after=order.after)
         since = replication.in_flight.enter()
         try:
             if order.draft is None and order.context is None and not quorum.keeps_latest:
                 order = await self._with_shown_context(order)
-            record_id = (order.bucket_id, order.key)
-            preference = self.preferences.preference_list(*record_id, quorum.n, quorum.strict)
+            preference = preferences.preference_list(*order.record_id, quorum.n, quorum.strict)
             if order.draft is not None and not (
                 preference.all_healthy and len(preference.by_ring) == 1
             ):
                 require_reachable(preference, quorum.w)
-            if self.preferences.is_isolated or order.bucket_id in self.doubtful_buckets:
+            if preferences.is_isolated or order.bucket_id in self.doubtful_buckets:
                 # The others may have deleted the bucket and made it again, or an earlier deletion
                 # may arrive late.
                 order = self._mark_isolated(order)
@@ -146,7 +131,7 @@ class WriteCoordinator:
         """Return a delete with an id, because a record remembers only the time of such a one."""
         if order.attempt is not None:
             return order
-        stamp = self.stamps.tick()
+        stamp = self.replication.stamps.tick()
         write = isolated_writes.make_write_id(self.replication.view.name, stamp)
         return replace(order, attempt=Attempt(write, first=True))
 
@@ -184,11 +169,11 @@ class WriteCoordinator:
         replication, quorum, record_id = (
             self.replication,
             order.quorum,
-            (order.bucket_id, order.key),
+            order.record_id,
         )
         me, spread = replication.view.name, None
         context = order.context
-        lacked = self.read_dependencies.owners_with_missed_writes(*record_id)
+        lacked = replication.read_dependencies.owners_with_missed_writes(*record_id)
         try:
             # A write without a context replaces all versions, also those that this node has missed.
             if lacked and (context is None or order.competes_by_stamp):
@@ -224,8 +209,8 @@ class WriteCoordinator:
 
     async def _known_with_others(self, order: WriteOrder, lacked: Sequence[str]) -> Record:
         """Return this node's record merged with those of the owners that may know more."""
-        record_id, latest = (order.bucket_id, order.key), order.quorum.keeps_latest
-        lost = await self._read_from_others(*record_id, lacked, latest)
+        record_id, latest = order.record_id, order.quorum.keeps_latest
+        lost = await self._read_from_others(record_id, lacked, latest)
         known = lost.merge(self.replication.records.read(*record_id, whole=False), latest=latest)
         if order.attempt is not None and known.has_write(order.write):
             raise OtherTryStored  # This try would replace the other one.
@@ -272,8 +257,7 @@ class WriteCoordinator:
             write=order.write,
         )
         check_growth(reserved.record, record)
-        record_id = (order.bucket_id, order.key)
-        spread = ReplicaFanOut(self.replication, record_id, order.quorum, preference, since)
+        spread = ReplicaFanOut(self.replication, order.record_id, order.quorum, preference, since)
         spread.start(record)
         await spread.answered
         return _result(order, record, spread, node if reserved.actor else view.name)
@@ -295,8 +279,7 @@ class WriteCoordinator:
             return "", ReserveReply("", 0, 0, Record(dict(order.context)))
         context = None if order.context is None else dict(order.context)
         op = Reserve(order.bucket_id, order.key, write, context, quorum.keeps_latest)
-        view = self.replication.view
-        inquiry = Inquiry(lambda name: view.replica(name).call(op), names, 1, self._lateness)
+        inquiry = self.replication.inquire(names, op)
         await inquiry.start(quorum.timeout)
         for name, reply in inquiry.answers.items():
             assert isinstance(reply, ReserveReply)
@@ -316,9 +299,9 @@ class WriteCoordinator:
         await self.reserver.ready()
         record_id, lost, records = (op.bucket_id, op.key), None, self.replication.records
         await records.wait_until_loaded(*record_id)
-        lacked = self.read_dependencies.owners_with_missed_writes(*record_id)
+        lacked = self.replication.read_dependencies.owners_with_missed_writes(*record_id)
         if lacked and (op.context is None or op.latest):
-            lost = await self._read_from_others(op.bucket_id, op.key, lacked, op.latest, whole=True)
+            lost = await self._read_from_others(record_id, lacked, op.latest, whole=True)
 
         def reserve() -> ReserveReply:
             return self.reserver.reserve(
@@ -333,16 +316,15 @@ class WriteCoordinator:
             )
         except Overloaded:
             # Some of the open dots may never be used. A new actor name sets all of them free.
-            if self.clock.seconds() < self._renewed_at + RENEWAL_S:
+            if self.replication.clock.seconds() < self._renewed_at + RENEWAL_S:
                 raise
-            self._renewed_at = self.clock.seconds()
+            self._renewed_at = self.replication.clock.seconds()
         await self.reserver.renew()
         return reserve()
 
     async def _read_from_others(
         self,
-        bucket_id: bytes,
-        key: bytes,
+        record_id: RecordId,
         lacked: Sequence[str],
         latest: bool,
         *,
@@ -360,8 +342,8 @@ class WriteCoordinator:
             contexts = (reply.record.context for reply in replies)
             return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
 
-        poll = Poll[str, PeerReply](self.clock)
-        op = peer_messages.Read(bucket_id, key, whole)
+        poll = Poll[str, PeerReply](self.replication.clock)
+        op = peer_messages.Read(*record_id, whole)
         for name in lacked:
             poll.ask(name, self.replication.view.replica(name).call(op))
         await poll.wait(2 * ASK_NEXT_AFTER_S, has_wanted)
@@ -385,8 +367,7 @@ class WriteCoordinator:
             stamp = max(stamp, await self._stamp_of_seen(order, preference) + 1)
         write = b"" if order.attempt is None else order.write
         question = peer_messages.StampRead(order.bucket_id, order.key, write)
-        view = self.replication.view
-        found = await read_stamps(view, question, preference.owners, asked, quorum, self._lateness)
+        found = await read_stamps(self.replication, question, preference.owners, asked, quorum)
         if found.knows_write:
             raise OtherTryStored
         return max(stamp, found.stamp + 1)
@@ -396,9 +377,8 @@ class WriteCoordinator:
 
         With a sloppy quorum, most owners may lack that version.
         """
-        record_id = (order.bucket_id, order.key)
         known = await self._read_from_others(
-            *record_id, preference.names, True, wanted=order.context
+            order.record_id, preference.names, True, wanted=order.context
         )
         if order.attempt is not None and known.has_write(order.write):
             raise OtherTryStored

@@ -125,7 +125,7 @@ class BucketsApi:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if rights_of(request).sees(b)]
-        totals = await self.coordinator.count_files(buckets)
+        totals = await self.coordinator.totals.of(buckets)
         return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
@@ -173,7 +173,7 @@ class BucketsApi:
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         found = await self.coordinator.find_bucket(name)
-        return json_answer(_counted_json(found, await self.coordinator.count_files([found])))
+        return json_answer(_counted_json(found, await self.coordinator.totals.of([found])))
 
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
     @describe(

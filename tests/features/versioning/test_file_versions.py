@@ -112,7 +112,7 @@ def test_a_file_from_before_becomes_the_version_null() -> None:
 
 def test_a_version_is_newer_than_what_was_acknowledged_before_although_a_clock_is_late() -> None:
     bucket = VersionedBucket()
-    stamps = bucket.cluster.nodes["n2"].coordinator.replicas.writer.stamps
+    stamps = bucket.cluster.nodes["n2"].coordinator.replicas.replication.stamps
     for i in range(3):
         bucket.put("k", b"%d" % i)
     stamps.hybrid.last, stamps.wall_ms = 0, lambda: 1

@@ -20,7 +20,7 @@ def total(cluster: TestCluster, at: str, bucket: str = "b") -> BucketTotal:
     cluster.pass_time(FRESH_S)
     coordinator = cluster.nodes[at].coordinator
     found = cluster.run(coordinator.find_bucket(bucket))
-    return cluster.run(coordinator.count_files([found]))[bucket]
+    return cluster.run(coordinator.totals.of([found]))[bucket]
 
 
 @pytest.mark.parametrize("copies", [None, 1, 2, 5, 9])
@@ -58,7 +58,7 @@ def test_a_node_that_is_silent_holds_nobody_up_for_long() -> None:
     began = cluster.clock.seconds()
     coordinator = cluster.nodes["n1"].coordinator
     found = cluster.run(coordinator.list_buckets())
-    told = cluster.run(coordinator.count_files(found))
+    told = cluster.run(coordinator.totals.of(found))
     assert cluster.clock.seconds() - began < 1
     assert told["b"] == BucketTotal(1, 1, exact=False)
 

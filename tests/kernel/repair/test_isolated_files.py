@@ -304,7 +304,7 @@ def test_a_delete_from_before_does_not_hide_a_file_in_the_new_bucket(missed: boo
     here, *others = cluster.nodes["n1"].coordinator.buckets.register.ranking("b")
     key = next(f"k{i}" for i in range(999) if {*cluster.ranking(f"k{i}")[:3]} <= {*others[5:]})
     ahead, old = cluster.nodes[cluster.ranking(key)[0]], cluster.nodes[here].buckets.get("b")
-    ahead.coordinator.replicas.writer.stamps.wall_ms = lambda: cluster.wall_ms() + 900
+    ahead.coordinator.replicas.replication.stamps.wall_ms = lambda: cluster.wall_ms() + 900
     cluster.put(ahead.name, key, b"old")
     cluster.link(ahead.name, cluster.ranking(key)[1]).down = missed
     cluster.delete(ahead.name, key)

@@ -11,19 +11,17 @@ after half a minute, so no bucket is deleted that is open again.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from random import Random
-
-import attrs
-from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
-from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.client_left import never_leaves
-from dynamo.kernel.coordinator.requests import Attempt
+from dynamo.kernel.coordinator.replicas import Replicas
+from dynamo.kernel.coordinator.requests import STRICT, Attempt
+from dynamo.kernel.coordinator.scans import FETCH, MergedScan
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
-from dynamo.kernel.wire.peer_messages import BucketClaimReply
+from dynamo.kernel.model.formats.versions import version_id_of
+from dynamo.kernel.wire.peer_messages import BucketClaimReply, Scan
 
 CLOSING_S = 60.0
 """Seconds after which a bucket is open again."""
@@ -32,31 +30,29 @@ OLD_MS = 10 * 60_000
 """A document of this age, in milliseconds, was left by a node that has failed."""
 
 
-@attrs.define(eq=False)
 class BucketClosing:
     """The part of a node that deletes empty buckets, and refuses writes to them meanwhile."""
 
-    buckets: BucketCoordinator
-    clock: IReactorTime
-    rng: Random
-    _met: dict[str, tuple[str, float]] = attrs.field(factory=dict)
-    """By bucket name, the text of its document, and the time when a write first met it here."""
+    def __init__(self, replicas: Replicas) -> None:
+        self.replicas, self.buckets, self.clock = replicas, replicas.buckets, replicas.clock
+        self._met: dict[str, tuple[str, float]] = {}
+        """By bucket name, the text of its document, and the time when a write first met it here."""
 
     async def delete_if_empty(
         self,
         name: str,
-        require_empty: Callable[[], Awaitable[None]],
+        refusal: Exception,
         *,
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> BucketClaimReply:
-        """Delete a bucket, unless `require_empty` raises an error because it has files.
+        """Delete a bucket. If it has files, old versions or delete markers, raise `refusal`.
 
         `client_left()` returns True once the client has gone. Raises `NotReady` if another request
         deletes the bucket as well, and the errors of `BucketCoordinator.delete`.
         """
         try:
-            await require_empty()
+            await self._require_empty(name, refusal)
         except NoSuchBucket:
             if attempt is None:
                 raise
@@ -64,7 +60,7 @@ class BucketClosing:
             return await self.buckets.delete(name, attempt=attempt, client_left=client_left)
         # The text of the document is the present time in milliseconds, plus a random number. So the
         # request recognizes its own document, and all members can tell how old it is.
-        mine = str(self.buckets.stamps.wall_ms() + self.rng.randrange(1000))
+        mine = str(self.replicas.wall_ms() + self.replicas.rng.randrange(1000))
         until = self.clock.seconds() + CLOSING_S / 2
 
         def require_closed(properties: BucketProperties) -> None:
@@ -82,7 +78,7 @@ class BucketClosing:
             name, lambda _: {CLOSING: mine}, client_left=client_left
         )
         try:
-            await require_empty()
+            await self._require_empty(name, refusal)
             await self.buckets.change_documents(name, announce_deletion, client_left=client_left)
             return await self.buckets.delete(
                 name,
@@ -95,6 +91,18 @@ class BucketClosing:
                 await self.buckets.change_documents(name, reopen)
             raise
 
+    async def _require_empty(self, name: str, refusal: Exception) -> None:
+        async def find(records: MergedScan) -> None:
+            while (found := await records.next()) is not None:
+                if version_id_of(found[0].decode()) and found[1].siblings():
+                    raise refusal
+
+        bucket = await self.replicas.find_bucket(name)
+        quorum = self.replicas.quorum_for(bucket, STRICT, "listing")
+        first = Scan(bucket.bucket_id, b"", b"", FETCH, quorum.strict)
+        with self.replicas.in_flight.work():
+            await self.replicas.scanner.scan(quorum, first, find)
+
     async def require_open(self, bucket: Bucket) -> None:
         """Raise `NotReady` if a bucket is closing, so that a write must not be acknowledged.
 
@@ -106,7 +114,7 @@ class BucketClosing:
         if known.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)
         text = known.properties.document(CLOSING)
-        if not text or int(text) < self.buckets.stamps.wall_ms() - OLD_MS:
+        if not text or int(text) < self.replicas.wall_ms() - OLD_MS:
             self._met.pop(bucket.name, None)
             return
         now = self.clock.seconds()

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
-from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.kernel.coordinator.client_left import never_leaves
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import STRICT, Attempt
-from dynamo.kernel.coordinator.scans import FETCH, MergedScan
+from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.coordinator.seams import DeletionCheck
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.formats.versions import version_id_of
-from dynamo.kernel.wire.peer_messages import Scan
 
 
 class BucketOperations:
@@ -23,7 +19,7 @@ class BucketOperations:
     def __init__(self, replicas: Replicas, locks: DeletionCheck | None) -> None:
         self.replicas, self.locks = replicas, locks
         self.buckets, self.totals = replicas.buckets, replicas.totals
-        self.closing = BucketClosing(replicas.buckets, replicas.clock, replicas.rng)
+        self.closing = BucketClosing(replicas)
 
     async def create_bucket(
         self,
@@ -111,33 +107,12 @@ class BucketOperations:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_leaves,
     ) -> tuple[str, Bucket]:
-        """Delete a bucket, as in `BucketClosing.delete_if_empty`. If it has files, raise `refusal`.
-
-        Old versions and delete markers count as files.
-        """
+        """Delete a bucket unless it has files, as `BucketClosing.delete_if_empty` does."""
         self.replicas.require_joined()
-
-        async def require_empty() -> None:
-            if await self._has_files(name):
-                raise refusal
-
         made = await self.closing.delete_if_empty(
-            name, require_empty, attempt=attempt, client_left=client_left
+            name, refusal, attempt=attempt, client_left=client_left
         )
         return made.coordinator, made.bucket
-
-    async def _has_files(self, name: str) -> bool:
-        async def find(records: MergedScan) -> bool:
-            while (found := await records.next()) is not None:
-                if version_id_of(found[0].decode()) and found[1].siblings():
-                    return True
-            return False
-
-        bucket = await self.replicas.find_bucket(name)
-        quorum = self.replicas.quorum_for(bucket, STRICT, "listing")
-        first = Scan(bucket.bucket_id, b"", b"", FETCH, quorum.strict)
-        with self.replicas.in_flight.work():
-            return await self.replicas.scanner.scan(quorum, first, find)
 
     async def find_bucket(self, name: str) -> Bucket:
         """Return a bucket.
@@ -150,10 +125,3 @@ class BucketOperations:
         """Return all buckets that this node knows, sorted by name."""
         self.replicas.require_joined()
         return await self.buckets.list_all()
-
-    async def count_files(self, buckets: Sequence[Bucket]) -> Mapping[str, BucketTotal]:
-        """Return the number of files and their size for each of these buckets, by name.
-
-        If no member answers, the result is empty.
-        """
-        return await self.totals.of(buckets)
