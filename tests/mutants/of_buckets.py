@@ -32,7 +32,7 @@ MUTANTS = (
                 "    poll = _Poll(self.clock)\n",
                 "    poll = _Poll(self.clock)\n"
                 "    Deferred.fromCoroutine(self._tell_most(bucket, poll, until))\n"
-                "    await self.buckets.merge([bucket])\n"
+                "    await self.table.merge([bucket])\n"
                 "    return\n",
             ),
         ),

@@ -90,7 +90,7 @@ class AccessKeys:
 
     def __attrs_post_init__(self) -> None:
         self._sealing = SealingKeys(self.buckets, self.cluster_secrets, self.random_bytes)
-        self.buckets.buckets.watch_entries(self.table.update)
+        self.buckets.table.watch_entries(self.table.update)
 
     async def make(
         self, name: str, expires_ms: int | None, *, create_buckets: bool, email: str = ""
@@ -175,7 +175,7 @@ class AccessKeys:
         """
         if right.key_id not in self.table.keys:
             raise NoSuchKey(right.key_id)
-        is_new = not self.buckets.buckets.get(right.entry_name).is_there
+        is_new = not self.buckets.table.get(right.entry_name).is_there
         if is_new and self.table.count_rights(right.bucket_id, right.key_id) >= RIGHTS_MAX:
             raise BadRequest(
                 "too_many_rights",
@@ -242,11 +242,11 @@ class AccessKeys:
     @property
     def has_admin_token(self) -> bool:
         """True if this node knows of an admin token of the cluster."""
-        return self.buckets.buckets.get(ADMIN).is_there
+        return self.buckets.table.get(ADMIN).is_there
 
     def is_admin_token(self, token: str) -> bool:
         """Return True if this is the admin token of the cluster."""
-        entry = self.buckets.buckets.get(ADMIN)
+        entry = self.buckets.table.get(ADMIN)
         return entry.is_there and hmac.compare_digest(entry.properties.entry, token_digest(token))
 
     async def _store(self, name: str, content: bytes) -> None:

@@ -293,7 +293,7 @@ class KeysApi:
 
     def describe(self, key_id: str) -> KeyJson:
         """Return a key and its rights, as they are told to clients."""
-        key, buckets = self._keys.table.keys[key_id], self._keys.buckets.buckets.by_id
+        key, buckets = self._keys.table.keys[key_id], self._keys.buckets.table.by_id
         rights = [
             _RightOfKey(bucket.name, "owner", None)
             for bucket in buckets.values()

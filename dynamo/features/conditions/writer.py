@@ -136,7 +136,7 @@ class ConditionalWriter:
 
     async def close(self, proposal: Proposal) -> int:
         """Complete or close a proposal that nobody waits for. Return a ballot that closes it."""
-        replicas, table = self.replicas, self.replicas.buckets.buckets
+        replicas, table = self.replicas, self.replicas.buckets.table
         bucket = table.by_id.get(proposal.bucket_id)
         if bucket is None and proposal.bucket_id not in table.gone:
             raise NotReady("This node does not know the bucket of a proposal yet.")
@@ -244,7 +244,7 @@ class ConditionalWriter:
             draft = make_delete_marker(request.write)
             if not versioning:
                 draft = make_draft(write=request.write, size=0, etag="", deleted=True)
-        if bucket.bucket_id in replicas.buckets.buckets.doubtful:
+        if bucket.bucket_id in replicas.buckets.table.doubtful:
             draft = isolated_writes.mark(draft)
         after = known.newest_stamp()
         if newest is not None:

@@ -89,7 +89,7 @@ class DeliveryService:
         """The targets to which this member has sent, by kind and name."""
         self._wall_ms, self._http = coordinator.wall_ms, http
         self._coordinator, self._view = coordinator, coordinator.view
-        self._buckets = coordinator.buckets.buckets
+        self._buckets = coordinator.buckets.table
         self._clock: IReactorTime = http.reactor
         self._context = WorkerContext(feed=feed, clock=self._clock, keep_s=keep_s)
         self._orders: dict[str, tuple[_Order, ...]] = {}

@@ -41,7 +41,7 @@ class FirstReleaseRequests:
         if age_s > FORWARD_S and self.buckets.view.was_away():
             # The sender has asked another node since. This try could replace a newer write.
             raise NotReady("This node stood still while the write waited for it.")
-        kept = self.buckets.buckets.copies_of(op.bucket_id, self.buckets.defaults.n)
+        kept = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)
         quorum = QuorumOptions(
             n=op.n,
             kept=min(op.n, kept),

@@ -46,7 +46,7 @@ class Remotes:
 
     def all(self) -> dict[str, Remote]:
         """Return the remotes by name."""
-        table = self.buckets.buckets
+        table = self.buckets.table
         if self._all[0] != table.digest():
             self._all = table.digest(), read_remotes(table)
         return self._all[1]

@@ -78,7 +78,7 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     call.access.require("configure", call.bucket)
     root = parse(await read_document(store, call, _BYTES_MAX), _ROOT)
     require_only(root, "Role", repeated=("Rule",))
-    remotes, role = read_remotes(store.coordinator.buckets.buckets), child_text(root, "Role") or ""
+    remotes, role = read_remotes(store.coordinator.buckets.table), child_text(root, "Role") or ""
     mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
     if not mirrors:
         raise malformed_xml("Send at least one Rule.")

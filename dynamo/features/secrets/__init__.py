@@ -1,1 +1,4 @@
-"""The keys of the cluster under which other features store their secrets."""
+"""The keys of the cluster under which access, encryption and mirrors store their secrets.
+
+`sealing_keys` makes and finds them, as entries of the table of buckets. `rules` has the ciphers.
+"""

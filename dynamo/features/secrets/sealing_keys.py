@@ -47,7 +47,7 @@ class SealingKeys:
     """The keys as they are stored, by the names of their entries."""
 
     def __attrs_post_init__(self) -> None:
-        self.buckets.buckets.watch_entries(self._note_entry)
+        self.buckets.table.watch_entries(self._note_entry)
 
     def _note_entry(self, entry: Bucket) -> None:
         if entry.name.startswith(SEALING):

@@ -9,6 +9,5 @@ format of the kernel (`dynamo.kernel.model.formats.versions`).
     listing          pages of all versions, read through `version_scan`
     version_changes  changing the notes of a version, and deleting it for good
     api, verb        the routes under /v1, and `dynamo versions`
-
-The other modules count versions and their bytes in each commit.
+    counter          the storage's `FileCounter`, with `version_counts` and `restored_bytes`
 """

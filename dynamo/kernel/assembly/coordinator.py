@@ -58,7 +58,7 @@ def build_coordinator(
     )
     buckets = BucketCoordinator(
         view=view,
-        buckets=storage.buckets,
+        table=storage.buckets,
         clock=clock,
         defaults=defaults,
         limits=_bucket_limits(settings),

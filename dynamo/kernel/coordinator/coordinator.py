@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack
-from typing import Any, Literal
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -66,7 +66,6 @@ class Coordinator(BucketOperations):
         self.bodies, self.tokens, self.seams = bodies, tokens, seams
         self.contents = FileContents(replicas, bodies, seams.cipher)
         self._plain = PlainFiles(replicas)
-        self.encryption: Any = seams.cipher
 
     async def put(
         self,

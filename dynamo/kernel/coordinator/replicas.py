@@ -72,7 +72,7 @@ class Replicas:
 
     def latest_of(self, bucket: Bucket) -> Bucket:
         """Return what this node knows of the same generation of a bucket now."""
-        known = self.buckets.buckets.get(bucket.name)
+        known = self.buckets.table.get(bucket.name)
         return known if known.generation == bucket.generation and known.is_there else bucket
 
     def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:

@@ -233,7 +233,7 @@ def test_a_bucket_change_does_not_busy_loop_when_all_peers_have_died() -> None:
     looks = Mock(side_effect=[node.view.members()] * 200)
     node.view.members = looks  # type: ignore[method-assign]
     register = node.coordinator.buckets.register
-    bucket = register.buckets.get("new")
+    bucket = register.table.get("new")
     began = cluster.clock.seconds()
     with pytest.raises(QuorumNotMet):
         cluster.run(register.publish(bucket.delete(bucket.stamp + 1), began + 10))

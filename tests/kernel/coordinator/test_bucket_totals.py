@@ -6,11 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from dynamo.features.quotas.service import BucketFull
 from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S, BucketTotal
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketSizes, BucketSizesReply
-from tests.support.cluster import Body, TestCluster
+from tests.support.cluster import TestCluster
 
 FILES = 40
 
@@ -70,22 +69,6 @@ def test_buckets_are_counted_apart() -> None:
     cluster.put("n1", "k")
     assert total(cluster, "n2", "new") == BucketTotal(0, 0, exact=True)
     assert total(cluster, "n2") == BucketTotal(1, 1, exact=True)
-
-
-def test_a_full_bucket_refuses_files_until_there_is_room_again() -> None:
-    cluster = TestCluster(3)
-    limited = BucketProperties(max_bytes=100)
-    cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", limited))
-    cluster.put("n1", "a", bytes(60))
-    cluster.pass_time(FRESH_S)
-    with pytest.raises(BucketFull, match="may have 100 bytes"):
-        cluster.put("n2", "b", bytes(50))
-    with pytest.raises(BucketFull):
-        cluster.put("n2", "b", upload={"body": Body(bytes(50), announced=False)})
-    cluster.put("n2", "b", bytes(40))
-    cluster.delete("n1", "a")
-    cluster.pass_time(FRESH_S)
-    cluster.put("n3", "c", bytes(60))
 
 
 class Rows(tuple[tuple[bytes, int, int], ...]):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -394,7 +395,11 @@ def test_a_try_learns_of_another_that_its_node_has_missed(conflicts: str, is_fir
     cluster.put("n2", "k", b"one", attempt=FIRST)
     cluster.put("n2", "k", b"two")
     cluster.heal()
-    cluster.nodes["n1"].read_dependencies.owners_with_missed_writes = lambda bucket_id, key: ()
+    replication = cluster.nodes["n1"].coordinator.replicas.replication
+    replication.read_dependencies = SimpleNamespace(
+        members_awaited=replication.read_dependencies.members_awaited,
+        owners_with_missed_writes=lambda bucket_id, key: (),
+    )
     with pytest.raises(Replaced):
         cluster.put("n1", "k", b"one", attempt=Attempt(FIRST.write, first=is_first))
     assert live(cluster) == [[b"two"]] * 3

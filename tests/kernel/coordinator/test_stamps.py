@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.errors import PeerUnreachable, QuorumNotMet
+from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.stamps import read_stamps
 from dynamo.kernel.quorum.poll import ASK_NEXT_AFTER_S
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 from tests.support.cluster import TestCluster
@@ -29,8 +29,9 @@ class Question:
         self.heard: list[Any] = []
         view: Any = SimpleNamespace(is_healthy=lambda name: True, replica=self._replica)
         quorum: Any = SimpleNamespace(strict=strict, timeout=10.0)
-        lateness = TimeoutQueue(self.clock, ASK_NEXT_AFTER_S)
-        reading = read_stamps(view, StampRead(b"bucket", b"key"), owners, entry, quorum, lateness)
+        unused: Any = None
+        replication = ReplicationContext(view, unused, unused, self.clock, unused, unused, unused)
+        reading = read_stamps(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)
         Deferred.fromCoroutine(reading).addErrback(lambda f: f.type).addCallback(self.heard.append)
 
     def _replica(self, name: str) -> Any:

@@ -1,1 +1,5 @@
-"""The bodies of files on their way between clients and members."""
+"""The bodies of files on their way between clients and members.
+
+`contents` chooses the nodes and the cipher. `uploads` cuts a body into chunks, which
+`chunk_fan_out` sends to the replicas, and `downloads` fetches them again.
+"""

@@ -117,7 +117,7 @@ class BucketBallots:
 
     def grant(self, op: BucketClaim) -> BucketClaimReply:
         """Grant or refuse a claim. Handles `BucketClaim`."""
-        known = self.register.buckets.get(op.name)
+        known = self.register.table.get(op.name)
         new = known.generation < op.generation and self._claims.grant(
             op.name, op.generation, op.request, self.clock.seconds()
         )

@@ -68,7 +68,7 @@ class BucketCoordinator:
     """The part of a node that carries out its clients' operations on buckets."""
 
     view: ClusterView
-    buckets: BucketTable
+    table: BucketTable
     clock: IReactorTime
     stamps: StampClock
     defaults: Defaults
@@ -82,7 +82,7 @@ class BucketCoordinator:
     def __attrs_post_init__(self) -> None:
         self.register = BucketRegister(
             self.view,
-            self.buckets,
+            self.table,
             self.clock,
             self.stamps,
             self.older,
@@ -100,7 +100,7 @@ class BucketCoordinator:
         Raises `NoSuchBucket` only if most members know of none, and `QuorumNotMet` if too few
         answer.
         """
-        bucket = self.buckets.get(name)
+        bucket = self.table.get(name)
         if not bucket.is_there:
             bucket = await self.register.latest(name, self._deadline())
         elif self.view.was_away():
@@ -110,7 +110,7 @@ class BucketCoordinator:
                 bucket = await self.register.latest(name, self.clock.seconds() + AWAY_S)
             except QuorumNotMet:
                 await self.catch_up()
-                bucket = self.buckets.get(name)
+                bucket = self.table.get(name)
                 if not bucket.is_there:
                     raise
         if not bucket.is_there:
@@ -121,8 +121,8 @@ class BucketCoordinator:
         """Return all buckets that this node knows, sorted by name."""
         if self.view.was_away():
             await self.catch_up()
-        names = {*(bucket.name for bucket in self.buckets.by_id.values()), *self.buckets.unstored}
-        known = map(self.buckets.get, sorted(names))
+        names = {*(bucket.name for bucket in self.table.by_id.values()), *self.table.unstored}
+        known = map(self.table.get, sorted(names))
         return [bucket for bucket in known if bucket.is_there and not bucket.is_entry]
 
     async def catch_up(self) -> None:
@@ -282,7 +282,7 @@ class BucketCoordinator:
         `gone` and `restored` are the ids of both. Leave out a right that was given before, because
         it may have been taken away since.
         """
-        table = self.buckets
+        table = self.table
         names = [n for n in {*table.states, *table.unstored} if bucket_id_of_right(n) == gone]
         for name in sorted(n for n in names if table.get(n).is_there):
             entry = name.replace(gone.hex(), restored.hex(), 1)
@@ -291,7 +291,7 @@ class BucketCoordinator:
                     await self.make(entry, BucketProperties(entry=b""), change=False)
 
     def _require_room(self, known: Bucket, wanted: Bucket) -> None:
-        self.limits.require_room(self.buckets.by_id, self.buckets.sizes, known, wanted)
+        self.limits.require_room(self.table.by_id, self.table.sizes, known, wanted)
 
     async def _latest(self, name: str, until: float, client_left: Callable[[], bool]) -> Bucket:
         """Return the latest state of a bucket, provided that the client still waits.

@@ -110,7 +110,7 @@ class BucketClosing:
         """
         if self.buckets.view.was_away():
             await self.buckets.catch_up()
-        known = self.buckets.buckets.get(bucket.name)
+        known = self.buckets.table.get(bucket.name)
         if known.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)
         text = known.properties.document(CLOSING)

@@ -53,7 +53,7 @@ class BucketRegister:
     """The shared states of all buckets, as this node reads and writes them."""
 
     view: ClusterView
-    buckets: BucketTable
+    table: BucketTable
     clock: IReactorTime
     stamps: StampClock
     """It observes the stamps of the members that were asked. So a bucket that is made now has a
@@ -92,7 +92,7 @@ class BucketRegister:
         for reply in poll.answers.values():
             assert isinstance(reply, BucketsReply)
             self.stamps.observe(reply.stamp)
-        states = [self.buckets.stored(name), *(_state(name, r) for r in poll.answers.values())]
+        states = [self.table.stored(name), *(_state(name, r) for r in poll.answers.values())]
         latest = _merged(states)
         if any(state != latest for state in states):
             # The members that store it now may know of a rival creation that is still on its way.
@@ -112,7 +112,7 @@ class BucketRegister:
         if lacking is not None:
             raise _too_few("look-up", bucket.name, *lacking)
         theirs = (_state(bucket.name, reply) for reply in poll.answers.values())
-        return _merged([bucket, self.buckets.get(bucket.name), *theirs])
+        return _merged([bucket, self.table.get(bucket.name), *theirs])
 
     async def publish(self, bucket: Bucket, until: float) -> Bucket:
         """Tell all members the new state of a bucket. Return it merged with those of most members.
@@ -120,7 +120,7 @@ class BucketRegister:
         Return when most members of the ring have it on disk, and every other member that is up has
         it or was reminded to catch up. Raises `QuorumNotMet` at `until`, in seconds of the clock.
         """
-        bucket = await self.fit(self.buckets.get(bucket.name), bucket)
+        bucket = await self.fit(self.table.get(bucket.name), bucket)
         self._require_time(bucket, until)
         poll = _Poll(self.clock)
         lacking = await self._tell_most(bucket, poll, until)
@@ -197,10 +197,10 @@ class BucketRegister:
 
     async def _keep_here(self, bucket: Bucket, poll: _Poll) -> None:
         """Make sure that this node knows a state that most members have, also if its disk fails."""
-        held = self.buckets.get(bucket.name)
+        held = self.table.get(bucket.name)
         if held.merge(bucket) != held:
             await poll.wait(SILENT_S, lambda: self.view.name not in poll.open)
-            self.buckets.hold([bucket])
+            self.table.hold([bucket])
 
     async def _leave_behind(self, poll: _Poll) -> None:
         """Give the members that lack a state a moment to store it. Remind those that do not."""

@@ -1,0 +1,38 @@
+"""A bucket with `max_bytes` takes no files beyond that size."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.features.quotas.service import BucketFull
+from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.versions import VERSIONING
+from tests.support.cluster import Body, TestCluster
+
+
+def test_a_full_bucket_refuses_files_until_there_is_room_again() -> None:
+    cluster = TestCluster(3)
+    limited = BucketProperties(max_bytes=100)
+    cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", limited))
+    cluster.put("n1", "a", bytes(60))
+    cluster.pass_time(FRESH_S)
+    with pytest.raises(BucketFull, match="may have 100 bytes"):
+        cluster.put("n2", "b", bytes(50))
+    with pytest.raises(BucketFull):
+        cluster.put("n2", "b", upload={"body": Body(bytes(50), announced=False)})
+    cluster.put("n2", "b", bytes(40))
+    cluster.delete("n1", "a")
+    cluster.pass_time(FRESH_S)
+    cluster.put("n3", "c", bytes(60))
+
+
+def test_a_file_makes_room_for_its_successor_unless_its_versions_are_kept() -> None:
+    cluster = TestCluster(3, max_bytes=100, conflicts="latest")
+    cluster.put("n1", "k", bytes(90))
+    cluster.pass_time(FRESH_S)
+    cluster.put("n2", "k", bytes(95))
+    coordinator = cluster.nodes["n1"].coordinator
+    cluster.run(coordinator.change_documents("b", lambda _: {VERSIONING: "Enabled"}))
+    with pytest.raises(BucketFull):
+        cluster.put("n2", "k", bytes(95))
