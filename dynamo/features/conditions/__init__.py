@@ -3,8 +3,8 @@
 `writer.ConditionalWriter` is the coordinator's `ConditionalWrites`. The condition itself is the
 kernel's (`dynamo.kernel.model.conditions`), and so is the format of a proposal.
 
-    rules/         ballots, proposals and refusals
-    writer         the node that has the client's request, in `rounds`
+    rules/         ballots and proposals
+    writer         the node that has the client's request, in `rounds`, one at a time (`key_locks`)
     acceptor       an owner that votes, asked by `messages`
     take_over      the votes that a new or emptied owner has to copy
     old_proposals  the background task that ends proposals for which nobody waits

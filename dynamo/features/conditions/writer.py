@@ -20,7 +20,6 @@ from dynamo.features.conditions.key_locks import KeyLocks
 from dynamo.features.conditions.rounds import Round, RoundLost
 from dynamo.features.conditions.rules import proposals
 from dynamo.features.conditions.rules.ballots import BallotClock
-from dynamo.features.conditions.rules.refusals import earlier_refusal
 from dynamo.features.versioning.reader import find_newest, find_tries
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
@@ -202,7 +201,7 @@ class ConditionalWriter:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
         if known.has_write(request.write):
             return await self._earlier_answer(request, bucket, one)
-        refusal = earlier_refusal(known, request.write)
+        refusal = proposals.earlier_refusal(known, request.write)
         if refusal is not None:
             await self._confirm(one)
             raise _error(refusal, bucket, order)
@@ -300,14 +299,11 @@ class ConditionalWriter:
 
     def _fails_here(self, order: ConditionalOrder, bucket: Bucket) -> bool:
         """Return True if the condition does not hold for this node's copy of the file."""
-        records, record_id = (
-            self.replicas.replication.records,
-            (bucket.bucket_id, order.key.encode()),
-        )
         if versioning_of(bucket.properties):
             return True  # The file's own record does not tell, so a read has to.
+        records = self.replicas.replication.records
         try:
-            mine = records.read_if_loaded(*record_id)
+            mine = records.read_if_loaded(bucket.bucket_id, order.key.encode())
         except Corrupt:
             return False
         return mine.has_history() and order.condition(next(iter(mine.siblings()), None)) is not None

@@ -59,7 +59,9 @@ class Looker:
     async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
         """Return what is found of some files. Those that too few owners can tell are missing."""
         coordinator, bucket_id = self.coordinator, self.bucket.bucket_id
-        quorum = attrs.evolve(coordinator.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True)
+        quorum = attrs.evolve(
+            coordinator.replicas.quorum_for(self.bucket, MAJORITY, "read"), is_exact=True
+        )
         prefer = coordinator.replicas.preferences.preference_list
         owners = {file: prefer(bucket_id, file, quorum.copies, True) for file in files}
         findings: dict[bytes, FileFinding] = {}

@@ -26,6 +26,7 @@ from dynamo.features.conditions.rules.proposals import place_behind
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
 from dynamo.features.s3.multipart.stored_parts import remove_upload
+from dynamo.features.versioning.reader import VersionScan
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
@@ -37,7 +38,6 @@ from dynamo.features.versioning.rules.file_versions import (
 )
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.features.versioning.version_changes import remove_version, replace_version
-from dynamo.features.versioning.version_scan import VersionScan
 from dynamo.kernel.coordinator.client_left import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
@@ -122,7 +122,7 @@ class FileExpiry:
             marker = review.finish()
             return None if marker is None else (marker, "delete")
 
-        quorum = coordinator.quorum_for(bucket, STRICT, "read")
+        quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
         return await coordinator.replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, look)
 
     async def _hide(

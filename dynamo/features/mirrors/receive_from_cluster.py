@@ -288,12 +288,12 @@ async def write_record(
     """Store a content in a record, as the version that `finish` makes of its draft."""
     key = record.encode()
     quorum, write = (
-        coordinator.quorum_for(bucket, STRICT, "write"),
+        coordinator.replicas.quorum_for(bucket, STRICT, "write"),
         coordinator.replicas.write_id(None),
     )
     received = await coordinator.contents.receive(upload, bucket, key, quorum, write)
     try:
-        quorum = coordinator.quorum_for(bucket, STRICT, "write")
+        quorum = coordinator.replicas.quorum_for(bucket, STRICT, "write")
         order = WriteOrder(bucket.bucket_id, key, finish(received.draft), context, quorum)
         await coordinator.replicas.write(order)
     except BaseException:

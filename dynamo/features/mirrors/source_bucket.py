@@ -90,7 +90,7 @@ class SourceBucket:
         """Return the state of each record of a file, the oldest version first."""
         if not versioning_of(self.bucket.properties):
             return [await self.read_one(wanted, NULL)]
-        quorum = self.coordinator.quorum_for(self.bucket, STRICT, "listing")
+        quorum = self.coordinator.replicas.quorum_for(self.bucket, STRICT, "listing")
 
         async def collect(merge: MergedScan) -> list[Original]:
             found: list[Original] = []

@@ -237,7 +237,7 @@ class ClusterSync:
             return True
         # What is stored there may come back. So a read here must never go back in time by chance.
         bucket = self.source.bucket
-        quorum = self.source.coordinator.quorum_for(bucket, STRICT, "read")
+        quorum = self.source.coordinator.replicas.quorum_for(bucket, STRICT, "read")
         return reply.is_yours and (quorum.is_exact or not quorum.keeps_latest)
 
     def _first_offer(self, state: Original) -> Offer:
@@ -308,7 +308,7 @@ class ClusterSync:
             async with aclosing(source.stream(state, 0, version.size, as_stored=True)) as pieces:
                 return state, replace(offer, body=b"".join([piece async for piece in pieces]))
         assert state.found is not None
-        parts = await source.coordinator.parts(state.found, version)
+        parts = await source.coordinator.contents.parts(state.found, version)
         return state, replace(
             offer,
             content_id=blake2b(b"".join(version.chunks), digest_size=16).hexdigest(),

@@ -46,7 +46,7 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
     if "Checksum" in asked and checksums:
         elements.append(_checksum(checksums))
     if "ObjectParts" in asked:
-        parts = await store.coordinator.parts(found, version)
+        parts = await store.coordinator.contents.parts(found, version)
         if parts:
             elements.append(_object_parts(call, version, parts))
     if "StorageClass" in asked:

@@ -174,7 +174,7 @@ async def _find_version(store: S3Store, bucket: str, key: str, version_id: str) 
     """
     get = partial(store.coordinator.get, bucket, key, version_id=version_id)
     found = await get(options=STRICT)
-    owners = store.coordinator.quorum_for(found.bucket, STRICT, "read").n
+    owners = store.coordinator.replicas.quorum_for(found.bucket, STRICT, "read").n
     if found.record.has_history() or version_id == NULL or len(found.replicas) >= owners:
         return found
     return await get(options=replace(STRICT, r=owners))

@@ -149,7 +149,7 @@ async def _find_part(
     wanted = call.number("partNumber", 0, 10**6)
     if wanted < 1:
         raise invalid_argument("partNumber must be 1 or more.")
-    parts = await store.coordinator.parts(found, version) or [Part(1, version.size)]
+    parts = await store.coordinator.contents.parts(found, version) or [Part(1, version.size)]
     start = 0
     for part in parts:
         if part.number == wanted:

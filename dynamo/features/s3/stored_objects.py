@@ -55,7 +55,7 @@ async def change_stored(
     attempt, version_id = read_attempt(call.request), found.version_id
     if attempt is not None and version_id and not call.version_id:
         coordinator, bucket = store.coordinator, found.bucket
-        quorum = coordinator.quorum_for(bucket, STRICT, "read")
+        quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
         version_id = (
             await changed_by(
                 coordinator.replicas, bucket.bucket_id, quorum, call.key, attempt.write

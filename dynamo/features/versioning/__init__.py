@@ -5,8 +5,8 @@ format of the kernel (`dynamo.kernel.model.formats.versions`).
 
     rules/           the order of versions, and what each notes of those before it
     service          writing, reading and listing the current files
-    reader           finding the newest version, and those that earlier tries have made
-    listing          pages of all versions, read through `version_scan`
+    reader           scanning a file for its newest version, and for those of earlier tries
+    listing          pages of all versions
     version_changes  changing the notes of a version, and deleting it for good
     api, verb        the routes under /v1, and `dynamo versions`
     counter          the storage's `FileCounter`, with `version_counts` and `restored_bytes`

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.features.versioning.reader import NEWEST
+from dynamo.features.versioning.reader import NEWEST, VersionScan
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
@@ -12,7 +12,6 @@ from dynamo.features.versioning.rules.file_versions import (
     latest_null,
     null_place,
 )
-from dynamo.features.versioning.version_scan import VersionScan
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery, group_of
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions

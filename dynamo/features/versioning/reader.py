@@ -6,10 +6,11 @@ companions. So one exchange of messages is enough for most files.
 
 from __future__ import annotations
 
+from collections import deque
+
 import attrs
 
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, latest_null
-from dynamo.features.versioning.version_scan import VersionScan
 from dynamo.kernel.coordinator.listing import RecordScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -29,6 +30,36 @@ RETRIES_MAX = 100
 Try = tuple[str, Record]
 """The id of a version that a try of a write has made, and its record. The version may be deleted
 since."""
+
+
+class VersionScan:
+    """The versions of files in order: by name, and the newest first in each file."""
+
+    def __init__(self, records: RecordScan, order: VersionOrder | None = None) -> None:
+        self._records = records
+        self._order = order or VersionOrder()
+        self._ready: deque[FileVersion] = deque()
+        self._ended = False
+
+    async def next(self) -> FileVersion | None:
+        """Return the next version, None at the end."""
+        while not self._ready and not self._ended:
+            found = await self._records.next()
+            if found is None:
+                self._ended = True
+                self._ready.extend(self._order.finish())
+            else:
+                self._ready.extend(self._order.add(found[0].decode(), found[1]))
+        return self._ready.popleft() if self._ready else None
+
+    def skip(self, group: str) -> None:
+        """Skip all versions of the files whose names begin with `group`.
+
+        If `group` ends in a NUL, skip the older versions of one file.
+        """
+        self._ready = deque(v for v in self._ready if not f"{v.key}\0".startswith(group))
+        self._order.skip(group)
+        self._records.skip(group.encode())
 
 
 @attrs.define(eq=False)

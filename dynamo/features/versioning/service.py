@@ -14,7 +14,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.versioning.reader import NEWEST, Try, find_newest, find_tries
+from dynamo.features.versioning.reader import NEWEST, Try, VersionScan, find_newest, find_tries
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     VersionOrder,
@@ -23,7 +23,6 @@ from dynamo.features.versioning.rules.file_versions import (
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
-from dynamo.features.versioning.version_scan import CurrentFiles, VersionScan
 from dynamo.kernel.coordinator.listing import AFTER_COMPANIONS, PageQuery, collect_page
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -107,11 +106,30 @@ class VersionedFiles:
     async def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Page:
         async def collect(merge: MergedScan) -> Page:
             order = VersionOrder(latest_null=latest_null(bucket.properties))
-            return await collect_page(CurrentFiles(VersionScan(merge, order)), query)
+            return await collect_page(_CurrentFiles(VersionScan(merge, order)), query)
 
         after = query.start_after.encode() + AFTER_COMPANIONS if query.start_after else b""
         first = query.first_scan(bucket.bucket_id, after, quorum)
         return await self.replicas.scanner.scan(quorum, first, collect)
+
+
+@attrs.define(eq=False)
+class _CurrentFiles:
+    """The files of a bucket with versioning, each with its current version."""
+
+    versions: VersionScan
+
+    async def next(self) -> tuple[bytes, Record] | None:
+        """Return the next file that is not deleted, None at the end."""
+        while (found := await self.versions.next()) is not None:
+            self.versions.skip(f"{found.key}\0")
+            if not found.is_delete_marker:
+                return found.key.encode(), Record({}, (found.version,))
+        return None
+
+    def skip(self, group: bytes) -> None:
+        """Skip all files whose names begin with `group`."""
+        self.versions.skip(group.decode())
 
 
 async def _first_version(merge: MergedScan) -> FileVersion | None:

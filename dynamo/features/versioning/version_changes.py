@@ -79,7 +79,7 @@ async def change_notes(
         except BaseException:
             coordinator.bodies.discard(kept)
             raise
-        quorum = coordinator.quorum_for(found.bucket, options, "write")
+        quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
         coordinator.contents.release_fallbacks(kept, found.bucket, _record_of(found), quorum)
     return found.version_id
 
@@ -114,7 +114,7 @@ async def _keep_chunks(
     """Make the replicas keep the chunks that `draft` names until it is stored."""
     if not draft.chunks:
         return ReceivedBody(draft)
-    quorum = coordinator.quorum_for(found.bucket, options, "write")
+    quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
     targets = coordinator.contents.targets(found.bucket, _record_of(found), quorum)
     stored = StoredBody.of(draft, found.replicas)
     return await coordinator.bodies.share(stored, Upload(body=stored), targets, draft.write)
@@ -147,8 +147,7 @@ async def remove_version(
     draft, replicas = None, coordinator.replicas
     if found.bucket.properties.conflicts == "latest":
         draft = version.removal(replicas.write_id(attempt), replicas.stamp())
-    seen = Record({version.actor: version.counter})
-    shown = replace(found, record=seen)
+    shown = replace(found, record=Record({version.actor: version.counter}))
     await replace_version(
         coordinator, shown, draft, options=options, attempt=attempt, client_left=client_left
     )
@@ -167,16 +166,9 @@ async def replace_version(
 
     The replicas have the content of `draft` already.
     """
-    quorum = coordinator.quorum_for(found.bucket, options, "write")
-    order = WriteOrder(
-        bucket_id=found.bucket.bucket_id,
-        key=_record_of(found),
-        draft=draft,
-        context=found.record.context,
-        quorum=quorum,
-        attempt=attempt,
-        client_left=client_left,
-    )
+    quorum = coordinator.replicas.quorum_for(found.bucket, options, "write")
+    bucket_id, context = found.bucket.bucket_id, found.record.context
+    order = WriteOrder(bucket_id, _record_of(found), draft, context, quorum, attempt, client_left)
     await coordinator.replicas.write(order)
 
 

@@ -20,7 +20,6 @@ from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.coordinator.client_left import never_leaves, to_the_end
 from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.plain_files import PlainFiles
-from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import (
     Attempt,
@@ -40,7 +39,6 @@ from dynamo.kernel.coordinator.seams import (
 from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard
-from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.formats.versions import NULL, keeps_versions, record_key
 from dynamo.kernel.model.record import Context, Version
 from dynamo.kernel.wire.context_token import ContextTokens
@@ -50,8 +48,8 @@ class Coordinator(BucketOperations):
     """The operations that a client can ask for, on any node.
 
     Operations that change something take a function `client_left`, which returns True once the
-    client has closed its connection. They then raise `BadRequest("client_left")` and change
-    nothing. Every operation may raise `NotReady` if this node has not joined its cluster yet.
+    client has closed its connection. They then raise `ClientLeft` and change nothing. Every
+    operation may raise `NotReady` if this node has not joined its cluster yet.
     """
 
     def __init__(
@@ -160,10 +158,6 @@ class Coordinator(BucketOperations):
         """Yield bytes of one version, as `FileContents.stream` does."""
         return self.contents.stream(found, version, start, stop, customer_key)
 
-    async def parts(self, found: ReadResult, version: Version) -> list[Part]:
-        """Return the parts in which a version was uploaded, or [] if it came as a whole."""
-        return await self.contents.parts(found, version)
-
     async def delete(
         self,
         bucket: str,
@@ -233,10 +227,6 @@ class Coordinator(BucketOperations):
         """Return the time, in milliseconds since 1970."""
         return self.replicas.wall_ms()
 
-    def quorum_for(self, bucket: Bucket, options: RequestOptions, operation: str) -> QuorumOptions:
-        """Return the replication options of a request, as `Replicas.quorum_for` does."""
-        return self.replicas.quorum_for(bucket, options, operation)
-
     def files_of(self, bucket: Bucket, key: str) -> Files:
         """Return the way in which a file of this bucket lies in records."""
         if keeps_versions(bucket.properties, key):
@@ -255,7 +245,7 @@ class Coordinator(BucketOperations):
 
         Raises `FileExists` or `NoSuchFile` if not.
         """
-        quorum = self.quorum_for(bucket, options, "read")
+        quorum = self.replicas.quorum_for(bucket, options, "read")
         record = await self.files_of(bucket, key).look(bucket, key, quorum)
         if attempt is not None and record.has_write(attempt.write):
             # An earlier try of this request was stored, so the file may be present or absent

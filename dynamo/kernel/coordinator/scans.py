@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 import attrs
 import msgspec
-from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
+from twisted.internet.defer import Deferred, DeferredList, FirstError, TimeoutError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -185,50 +185,37 @@ class Scanner:
         ]
 
 
+@attrs.define
 class _NodeUnusable(Exception):
     """A failure that keeps a node from taking part in this listing."""
 
-    def __init__(self, node: str) -> None:
-        super().__init__(node)
-        self.node = node
+    node: str
 
 
+@attrs.define
 class _Awaits(Exception):
     """An answer of `node` that counts only together with those of `names`, which were not asked."""
 
-    def __init__(self, node: str, names: frozenset[str]) -> None:
-        super().__init__(node)
-        self.node = node
-        self.names = names
+    node: str
+    names: frozenset[str]
 
 
+@attrs.define(eq=False)
 class NodeScan:
-    """The keys of one node in order, fetched as they are needed.
+    """The keys of one node in order, fetched as they are needed."""
 
-    `nodes` are all nodes that the listing asks. It is None if this node is asked only for the
-    hinted records that it keeps for others.
-    """
-
-    def __init__(
-        self,
-        view: ClusterView,
-        clock: IReactorTime,
-        node: str,
-        nodes: frozenset[str] | None,
-        first: peer_messages.Scan,
-        timeout: float,
-    ) -> None:
-        self._view = view
-        self._clock = clock
-        self.node = node
-        self.nodes = nodes
-        self._next = first
-        self._timeout = timeout
-        self._done = False
-        self._begun = False
-        self.entries: deque[tuple[bytes, Record]] = deque()
-        self.corrupt = set[bytes]()
-        """The fetched keys whose records are corrupt on the node."""
+    _view: ClusterView
+    _clock: IReactorTime
+    node: str
+    nodes: frozenset[str] | None
+    """All nodes that the listing asks. None if this one is asked only for its hinted records."""
+    _next: peer_messages.Scan
+    _timeout: float
+    _done: bool = False
+    _begun: bool = False
+    entries: deque[tuple[bytes, Record]] = attrs.field(factory=deque)
+    corrupt: set[bytes] = attrs.field(factory=set)
+    """The fetched keys whose records are corrupt on the node."""
 
     @property
     def needs_fetch(self) -> bool:
@@ -249,10 +236,9 @@ class NodeScan:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
         self._begun = True
         asked = self._view.replica(self.node).call(self._next)
-        asked.addTimeout(self._timeout, self._clock, _timed_out(self.node))
         try:
-            reply = await asked
-        except DynamoError:
+            reply = await asked.addTimeout(self._timeout, self._clock)
+        except (DynamoError, TimeoutError):
             raise _NodeUnusable(self.node) from None
         assert isinstance(reply, peer_messages.ScanReply)
         lacking = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
@@ -366,10 +352,3 @@ async def _fetch_all(scans: Sequence[NodeScan]) -> None:
         await gatherResults(fetches, consumeErrors=True)
     except FirstError as error:
         error.subFailure.raiseException()
-
-
-def _timed_out(node: str) -> Callable[[object, float], object]:
-    def late(result: object, seconds: float) -> object:
-        raise _NodeUnusable(node)
-
-    return late

@@ -6,7 +6,7 @@ which version is the newest, but never whether one version has replaced another.
 that (`dynamo.kernel.model.record`).
 
 One clock that runs ahead would pull all others with it. So a clock ignores a stamp that is more
-than `drift_ms` ahead of the local wall clock.
+than `DRIFT_MS_MAX` ahead of the local wall clock.
 """
 
 from __future__ import annotations
@@ -19,16 +19,15 @@ LOGICAL_BITS = 16
 """Low bits of a stamp that hold the counter."""
 
 DRIFT_MS_MAX = 60_000
-"""Default limit for how far ahead a foreign stamp may be, in milliseconds."""
+"""Limit for how far ahead a foreign stamp may be, in milliseconds."""
 
 
 class HybridClock:
     """The clock of one node. The caller passes the wall clock time to each call."""
 
-    def __init__(self, last: int = 0, drift_ms: int = DRIFT_MS_MAX) -> None:
+    def __init__(self, last: int = 0) -> None:
         self.last = last
         """The highest stamp that this clock gave or accepted."""
-        self._drift_ms = drift_ms
 
     def tick(self, wall_ms: int, after: int = 0) -> int:
         """Return a new stamp, higher than all earlier ones and higher than `after`.
@@ -41,7 +40,7 @@ class HybridClock:
 
     def observe(self, wall_ms: int, stamp: int) -> None:
         """Advance the clock to another node's stamp, unless that stamp is too far ahead."""
-        if stamp > self.last and (stamp >> LOGICAL_BITS) - wall_ms <= self._drift_ms:
+        if stamp > self.last and (stamp >> LOGICAL_BITS) - wall_ms <= DRIFT_MS_MAX:
             self.last = stamp
 
 

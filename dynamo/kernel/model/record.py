@@ -82,7 +82,7 @@ of such a write gets a certain answer even if the file is a lease that is renewe
 
 REFUSAL_BYTES = 10
 """Length of the id of a request whose condition did not hold
-(`dynamo.features.conditions.rules.refusals`), and of the other *marks* in `Record.replaced` that
+(`dynamo.features.conditions.rules.proposals`), and of the other *marks* in `Record.replaced` that
 stand for no write: those of replaced twins."""
 
 

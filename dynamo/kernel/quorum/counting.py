@@ -63,20 +63,9 @@ class JointQuorum:
         )
 
 
-class WriteTally(msgspec.Struct):
-    """The acknowledgements of one write.
-
-    Several nodes may stand for the same owner: the owner itself, and fallbacks for it. They count
-    as one. Otherwise two fallbacks for one owner could make a quorum of W=2 before any other owner
-    has the write, and a read of the other owners would not find it.
-    """
-
+class _Tally(msgspec.Struct):
     needed: int
-    """Acknowledgements that the write needs (W)."""
-
-    acks: dict[str, Context] = {}
-    """Nodes that have the write on disk, in order of arrival. Each has its causal context of the
-    key."""
+    """Answers that the request needs: R or W."""
 
     open: set[str] = set()
     """Nodes that were asked and have not answered."""
@@ -87,11 +76,24 @@ class WriteTally(msgspec.Struct):
     spare: int = 0
     """Number of further nodes that could be asked."""
 
-    fallback_for: dict[str, str] = {}
-    """The owner that each fallback stands for."""
-
     def add_question(self, name: str) -> None:
         self.open.add(name)
+
+
+class WriteTally(_Tally):
+    """The acknowledgements of one write.
+
+    Several nodes may stand for the same owner: the owner itself, and fallbacks for it. They count
+    as one. Otherwise two fallbacks for one owner could make a quorum of W=2 before any other owner
+    has the write, and a read of the other owners would not find it.
+    """
+
+    acks: dict[str, Context] = {}
+    """Nodes that have the write on disk, in order of arrival. Each has its causal context of the
+    key."""
+
+    fallback_for: dict[str, str] = {}
+    """The owner that each fallback stands for."""
 
     def add_ack(self, name: str, context: Context) -> None:
         self.open.discard(name)
@@ -126,7 +128,7 @@ class WriteTally(msgspec.Struct):
 NOBODY: frozenset[str] = frozenset()
 
 
-class ReadTally(msgspec.Struct):
+class ReadTally(_Tally):
     """The answers to one read.
 
     An answer names the members on which it depends, because they may hold writes that the replica
@@ -138,23 +140,11 @@ class ReadTally(msgspec.Struct):
     failed or been silent until the caller lost patience. Owners in `gone` are not waited for.
     """
 
-    needed: int
-    """Answers that the read needs (R)."""
-
     records: dict[str, Record] = {}
     """The record that each node answered with, in order of arrival."""
 
     awaiting: dict[str, frozenset[str]] = {}
     """The members on which each node's answer depends."""
-
-    open: set[str] = set()
-    """Nodes that were asked and have not answered."""
-
-    faults: dict[str, str] = {}
-    """Reason of each failure, by node."""
-
-    spare: int = 0
-    """Number of further nodes that could be asked."""
 
     hint_holders: set[str] = set()
     """Nodes that are asked only because another answer depends on them. They never count towards
@@ -171,9 +161,6 @@ class ReadTally(msgspec.Struct):
 
     patient: bool = True
     """False once the caller no longer waits for silent owners."""
-
-    def add_question(self, name: str) -> None:
-        self.open.add(name)
 
     def add_answer(self, name: str, record: Record, awaiting: Iterable[str] = ()) -> None:
         self.open.discard(name)

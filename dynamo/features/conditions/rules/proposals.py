@@ -16,13 +16,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dynamo.features.conditions.rules.refusals import refusal_id
 from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning, id_behind
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.kernel.model.conditions import Refusal
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal, decided_ballot
 from dynamo.kernel.model.formats.versions import NULL
-from dynamo.kernel.model.record import DECIDED, Position, Record, Version
+from dynamo.kernel.model.record import DECIDED, REFUSAL_BYTES, Position, Record, Version
 
 BALLOT_STEP = 2
 """All ballots are even. That leaves a place between a version and its conditional successor for the
@@ -31,6 +30,8 @@ delete marker of a lifecycle rule."""
 FIRST: Position = (0, "", 0)
 """The place that a file follows if nothing is known of it. It lies before all plain writes, because
 any of them may be under way."""
+
+_MARKS: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
 
 def open_proposal(known: Record, accepted: Iterable[Proposal]) -> Proposal | None:
@@ -92,3 +93,13 @@ def propose_refusal(blank: Proposal, write: bytes, refusal: Refusal, stamp: int)
     """Return `blank` with the note that a request is refused, so that no try of it is stored."""
     refused = Record({}, (), {refusal_id(write, refusal): stamp})
     return msgspec.structs.replace(blank, record=refused)
+
+
+def refusal_id(write: bytes, refusal: Refusal) -> bytes:
+    """Return the id under which `Record.replaced` remembers that a request was refused."""
+    return _MARKS[refusal] + write[: REFUSAL_BYTES - 1]
+
+
+def earlier_refusal(record: Record, write: bytes) -> Refusal | None:
+    """Return why another try of a request was refused, or None if the record knows of none."""
+    return next((each for each in _MARKS if refusal_id(write, each) in record.replaced), None)

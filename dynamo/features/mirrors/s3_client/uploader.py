@@ -236,7 +236,7 @@ async def _find_spans(source: SourceBucket, original: Original) -> Spans:
     version = original.version
     if PARTS_META in version.meta:
         assert original.found is not None
-        parts = await source.coordinator.parts(original.found, version)
+        parts = await source.coordinator.contents.parts(original.found, version)
         ends = [*accumulate(part.size for part in parts)]
         return list(pairwise([0, *ends])) or _cut_evenly(version.size)
     is_whole = version.size <= HELD_BYTES_MAX or _MD5.fullmatch(version.etag)

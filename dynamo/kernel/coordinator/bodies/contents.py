@@ -58,9 +58,8 @@ class FileContents:
 
     def targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
         """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
-        preference = self.replicas.preferences.preference_list(
-            bucket.bucket_id, key, quorum.n, quorum.strict
-        )
+        prefer = self.replicas.preferences.preference_list
+        preference = prefer(bucket.bucket_id, key, quorum.n, quorum.strict)
         require_reachable(preference, quorum.w)
         return ChunkTargets(preference.names, preference.quorums(quorum.w))
 
@@ -74,9 +73,8 @@ class FileContents:
         """
         if not received.draft.chunks:
             return
-        preference = self.replicas.preferences.preference_list(
-            bucket.bucket_id, key, quorum.n, quorum.strict
-        )
+        prefer = self.replicas.preferences.preference_list
+        preference = prefer(bucket.bucket_id, key, quorum.n, quorum.strict)
         if others := [name for name in received.keepers if name not in preference.all_owners]:
             # The record may still be on its way to some of them.
             bodies = self.bodies

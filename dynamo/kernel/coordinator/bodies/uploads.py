@@ -152,9 +152,7 @@ class BodyTransfer:
     """Size of the largest file that this node accepts."""
     timeout: float
     """Seconds to wait for targets that store chunks."""
-    budget: MemoryBudget = attrs.field(
-        default=attrs.Factory(lambda self: MemoryBudget(self.clock), True)
-    )
+    budget: MemoryBudget
     _silence: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -216,11 +214,10 @@ class BodyTransfer:
 
     def _fan_out(self, targets: ChunkTargets, write: bytes) -> ChunkFanOut:
         """Return a new upload for `write` to the `targets`."""
-        name, replicas = (
-            write + self.rng.randbytes(TRY_BYTES),
-            map(self.view.replica, targets.names),
+        replicas = list(map(self.view.replica, targets.names))
+        return ChunkFanOut(
+            write + self.rng.randbytes(TRY_BYTES), replicas, targets.needed, self.clock
         )
-        return ChunkFanOut(name, list(replicas), targets.needed, self.clock)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
         """Store a body on this node alone, until the end of `scope`."""

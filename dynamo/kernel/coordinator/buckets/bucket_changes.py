@@ -146,9 +146,8 @@ class BucketCoordinator:
         With `edit`, a bucket that exists gets the result of `edit` for its latest properties
         instead. `edit` may refuse by an error.
 
-        Raises `BucketExists` if the bucket exists and `change` is false. Raises `BadRequest` and
-        changes nothing if `client_left()` returns True, because the client has gone then. Raises
-        `Replaced` if the client repeats the request, and the bucket was deleted since. Also raises
+        Raises `BucketExists` if the bucket exists and `change` is false, and `Replaced` if the
+        client repeats the request and the bucket was deleted since. Also raises `ClientLeft`,
         `TooManyBuckets`, `SettingsFull` and `QuorumNotMet`.
         """
         until = self._deadline()
@@ -198,8 +197,8 @@ class BucketCoordinator:
 
         `edit` gets the latest properties and returns the new texts by name, "" for a document to
         delete. It may refuse by an error. If the client repeats the request, nothing changes any
-        more. Also raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet`, and
-        `BadRequest` if the client has gone.
+        more. Also raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet` and
+        `ClientLeft`.
         """
         until = self._deadline()
         known = await self._latest(name, until, client_left)
@@ -234,10 +233,9 @@ class BucketCoordinator:
     ) -> BucketClaimReply:
         """Delete the present generation of a bucket. A bucket created later is not affected.
 
-        `require` gets the latest state of the bucket, and may refuse by an error. `client_left()`
-        returns True once the client has gone. Raises `NoSuchBucket`, `QuorumNotMet`, and
-        `BadRequest` if the client has gone. Raises `Replaced` if the client repeats the request,
-        and the bucket was made again since.
+        `require` gets the latest state of the bucket, and may refuse by an error. Raises `Replaced`
+        if the client repeats the request and the bucket was made again since. Also raises
+        `ClientLeft`, `NoSuchBucket` and `QuorumNotMet`.
         """
         until = self._deadline()
         known = await self._latest(name, until, client_left)

@@ -48,8 +48,7 @@ class BucketClosing:
     ) -> BucketClaimReply:
         """Delete a bucket. If it has files, old versions or delete markers, raise `refusal`.
 
-        `client_left()` returns True once the client has gone. Raises `NotReady` if another request
-        deletes the bucket as well, and the errors of `BucketCoordinator.delete`.
+        Raises `NotReady` if another request deletes it too, and all that `delete` does.
         """
         try:
             await self._require_empty(name, refusal)

@@ -268,11 +268,8 @@ class BucketRegister:
 
     def _quorums(self) -> JointQuorum:
         """Return the quorum that is needed: most hosts of each ring."""
-        rings = [
-            self.view.ring,
-            *([] if self.view.second_ring is None else [self.view.second_ring]),
-        ]
-        groups = [frozenset(ring.hosts) for ring in rings]
+        rings = (self.view.ring, self.view.second_ring)
+        groups = [frozenset(ring.hosts) for ring in rings if ring is not None]
         return JointQuorum(tuple((group, majority(len(group))) for group in groups))
 
 
