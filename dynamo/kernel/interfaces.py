@@ -130,22 +130,13 @@ class Peer(Replica, Protocol):
 
 
 class RingChangeControl(Protocol):
-    """Changes of the ring that operators begin, and how far the members have followed them."""
-
-    def acked_layout(self, name: str) -> int:
-        """Return the newest layout version that a member uses for all requests, 0 if unknown."""
-
-    def is_awaited(self, name: str) -> bool:
-        """Return True if a change waits for a member, because it is up and can follow."""
+    """Changes of the ring that operators begin, and what holds them up."""
 
     def missing_members(self) -> list[str]:
         """Return the members that are down, and without which the change cannot go on."""
 
     def waits_for(self) -> list[str]:
         """Return sentences that say why the change does not take its next step yet."""
-
-    def report_synced(self, version: int) -> None:
-        """Tell all members that this node has the data it needs for a layout's pending ring."""
 
     async def leave(self, *, force: bool = False) -> Layout:
         """Begin to remove this node from the ring, and return the layout that says so.

@@ -160,8 +160,8 @@ def test_requests_to_a_member_that_has_frozen_hold_up_no_layout() -> None:
     for number in range(20):
         put(world, f"n{number % 3 + 1}", f"late{number}", b"x")
     changing = world.node("n1").changing
-    until(world, lambda: not changing.is_awaited("n4"), 6.0)
+    until(world, lambda: not changing.layouts.is_awaited("n4"), 6.0)
     layout = finish(world, changing.remove("n5"))
     world.run_for(1.5)
-    assert {changing.acked_layout(name) for name in ("n1", "n2", "n3")} == {layout.version}
+    assert {changing.layouts.acked_layout(name) for name in ("n1", "n2", "n3")} == {layout.version}
     assert changing.missing_members() == ["n4"]

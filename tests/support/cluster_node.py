@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
@@ -312,10 +311,9 @@ class LinkedCluster(ClusterParts):
         node = self._node
         if not node.cluster.gossips:
             return ScriptedView(node.cluster, node.name)
-        self.client = SimpleNamespace(
-            dial=lambda name, address, me: FarPeer(node, name, address), filled=set()
-        )
-        return super()._build_view()
+        view: Any = super()._build_view()
+        view.dial = partial(FarPeer, node)
+        return view
 
 
 class TestNode(Node):

@@ -7,7 +7,8 @@ from typing import Any
 import attrs
 
 from dynamo.kernel.peers.api import PeerApi
-from dynamo.kernel.peers.client import PeerClient
+from dynamo.kernel.peers.remote import RemoteReplica
+from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.replica.fences import RequestFences
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
@@ -62,4 +63,4 @@ def peer_api(local: Any, signer: Signer | None = None, now: float = 0.0, me: Any
 def dial(address: str, now: float, me: Any = None, **shared: Any) -> Any:
     """Return the peer "n2" at an address. `shared` are arguments of `PeerClient`."""
     client = PeerClient(wall_clock=lambda: now, messages=PEER_MESSAGES, **shared)
-    return client.dial("n2", address, me or Loner())
+    return RemoteReplica(client, me or Loner(), "n2", address)

@@ -152,7 +152,7 @@ class BackgroundTasks:
         self.transfer = OwnershipTransfer(
             PartitionPuller(context, progress, clock, self._sources(), moves=True),
             HintTransfer(context, clock),
-            cluster.ring_changes,
+            cluster.view.layouts,
             replica.read_dependencies,
         )
         self.cleanup = Cleanup(context, node_state, clock)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -15,7 +16,6 @@ from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.context_tokens import tokens_of_cluster
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -26,6 +26,7 @@ from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.settings import Settings
+from dynamo.kernel.wire.context_token import ContextTokens, signing_keys
 from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.runtime.memory_budget import MemoryBudget
 
@@ -70,8 +71,16 @@ def build_coordinator(
     _answer(replica.local, writer, buckets)
     replicas = Replicas(buckets, writer, rng)
     bodies = _bodies(settings, view, clock, rng, budget)
-    tokens = tokens_of_cluster(secrets, view, cluster.older)
+    tokens = _tokens(secrets, cluster)
     return Coordinator(replicas, bodies, tokens, seams.coordinator(replicas))
+
+
+def _tokens(secrets: Sequence[str | None], cluster: ClusterParts) -> ContextTokens:
+    """Return the signer of tokens. It uses the cluster's secret, or else the key of the layout."""
+    if cluster.older is not None:
+        return cluster.older.context_tokens(secrets)
+    keys, view = signing_keys(secrets), cluster.view
+    return ContextTokens(lambda: [key or view.layout.shared_key for key in keys])
 
 
 def defaults_of(settings: Settings) -> Defaults:

@@ -48,7 +48,8 @@ from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import Readiness
 from dynamo.kernel.membership.tcp_fallback import TcpFallback
-from dynamo.kernel.peers.client import PeerClient
+from dynamo.kernel.peers.remote import RemoteReplica
+from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -67,7 +68,7 @@ CATCH_UP_S = 5.0
 """Seconds after a pause of this process in which the writes that it missed arrive. The others may
 send them only after the node has asked what it missed."""
 NOWHERE = "unknown.invalid:1"
-"""An address that never answers, for members whose real address cannot be dialled."""
+"""An address that never answers, for members that gossip has not told of yet."""
 
 log = make_logger()
 
@@ -298,7 +299,8 @@ class Membership:
 
     def suspected_members(self) -> list[str]:
         """Return the names of the members that are suspect now."""
-        return self.peers.suspected()
+        known = self.peers.by_name.items()
+        return [name for name, peer in known if peer.member.liveness is Liveness.SUSPECT]
 
     # The methods of `LocalMember`, which the requests from and to peers call.
 
@@ -412,15 +414,7 @@ class Membership:
     # The methods of `Dialer` and `HandshakeHost`, and other reactions to news about members.
 
     def dial(self, name: str, address: str) -> Peer:
-        try:
-            return self._client.dial(name, address, self)
-        except ValueError as error:
-            log.warn(
-                "This node cannot reach {name}, because its address is not valid: {why}",
-                name=name,
-                why=error,
-            )
-            return self._client.dial(name, NOWHERE, self)
+        return RemoteReplica(self._client, self, name, address)
 
     async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
         if (hello.layout, hello.birth) > self.layout.order:
@@ -495,9 +489,6 @@ class Membership:
             if why and why != self._why_fewer:
                 log.warn("{why}", why=why)
             self._why_fewer = why
-
-    def joiners(self, layout: Layout) -> dict[RingMember, bool]:
-        return self.peers.joiners(layout)
 
     def update_description(self, **changes: Any) -> None:
         if not self._stopped and self._stop_announced is None:

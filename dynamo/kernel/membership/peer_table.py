@@ -243,10 +243,6 @@ class PeerTable:
         """Return the members that are up, and whose TCP port does not answer."""
         return [k for k in self.by_name.values() if k.health is PeerHealth.UNREACHABLE]
 
-    def suspected(self) -> list[str]:
-        """Return the names of the members that are suspect now."""
-        return [n for n, k in self.by_name.items() if k.member.liveness is Liveness.SUSPECT]
-
     def why_waiting(self, *, named: bool, joined: bool) -> str:
         """Return a sentence that says why this node does not serve yet.
 

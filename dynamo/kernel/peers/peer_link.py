@@ -12,7 +12,6 @@ from typing import Any
 import treq
 from hyperlink import EncodedURL
 from OpenSSL import SSL
-from treq.client import HTTPClient
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError, ConnectingCancelledError
 from twisted.web.http_headers import Headers
@@ -20,10 +19,10 @@ from twisted.web.iweb import IResponse
 
 from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
-from dynamo.kernel.peers.treq_client import NO_COOKIES, peer_url, secured_address
+from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire.member_certificates import certified_name
-from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME, Signer
+from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME
 
 OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
 
@@ -34,29 +33,13 @@ SILENT_S = 1.0
 class PeerLink:
     """The way to the member `name`, which listens at `address` ("host:port").
 
-    `me` hears the outcome of each request, for failure detection. `PeerClient` explains the rest.
+    `me` hears the outcome of each request, for failure detection.
     """
 
-    def __init__(
-        self,
-        name: str,
-        address: str,
-        me: LocalMember,
-        *,
-        http: HTTPClient,
-        clock: Any,
-        wall_clock: Callable[[], float],
-        signer: Signer,
-        timeout: float,
-        has_tls: bool,
-    ) -> None:
-        self.name, self.address = name, address
+    def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
+        self._client, self._me, self.name, self.address = client, me, name, address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
-        self._http = http
-        self.clock, self._wall_clock = clock, wall_clock
-        self._signer = signer
-        self._timeout = timeout
-        self._me, self._has_tls = me, has_tls
+        self._clock = client.reactor
         self._ahead_s = 0.0
         """Seconds by which the peer's clock is ahead of this node's."""
         self._timeouts: TimeoutQueue | None = None
@@ -70,14 +53,14 @@ class PeerLink:
         A signature contains the time and expires soon. If the peer refuses it, it tells its own
         time, and the request is signed again with that. So a wrong clock costs one more request.
         """
-        timeout = self._timeout if timeout is None else timeout
+        timeout = self._client.timeout if timeout is None else timeout
         for is_repeated in (False, True):
             where, headers = self.address, None
-            if self._has_tls and self._me.speaks_tls(self.name):
+            if self._client.has_tls and self._me.speaks_tls(self.name):
                 where = self._secured_address
-            elif self._signer.signs:
+            elif self._client.signer.signs:
                 headers = self._sign(method.encode(), path.encode(), body)
-            began, timer = self.clock.seconds(), None
+            began, timer = self._clock.seconds(), None
             try:
                 asked = self._send(method, peer_url(where, path), headers, body)
                 timer = self._start_timer(timeout, asked.cancel)
@@ -89,14 +72,14 @@ class PeerLink:
                     raise PeerUnreachable(self.name, f"said nothing for {timeout:g} s") from error
                 if timer is not None:
                     timer.cancel()
-                raise self._report_fault(error, self.clock.seconds() - began) from error
+                raise self._report_fault(error, self._clock.seconds() - began) from error
             timer.cancel()
             self._me.report_request(self.name, True)
             if response.code != 401:
                 return response.code, data
             if is_repeated or (told := _time_of(response)) is None:
                 break
-            self._ahead_s = told - self._wall_clock()
+            self._ahead_s = told - self._client.wall_clock()
         raise PeerBroke(self.name or self.address, OTHER_SECRET)
 
     def give_up(self) -> None:
@@ -108,7 +91,7 @@ class PeerLink:
         self, method: str, url: EncodedURL, headers: Headers | None, body: bytes
     ) -> Deferred[Any]:
         """Begin a request. Its answer is read once, so treq need not keep a copy."""
-        return self._http.request(
+        return self._client.http.request(
             method,
             url,
             headers=headers,
@@ -116,23 +99,25 @@ class PeerLink:
             cookies=NO_COOKIES,
             allow_redirects=False,
             unbuffered=True,
-            reactor=self.clock,
+            reactor=self._clock,
         )
 
     def _sign(self, method: bytes, path: bytes, body: bytes) -> Headers:
         """Return the headers that prove a request to be a member's."""
-        now = self._wall_clock() + self._ahead_s
-        headers = Headers({HEADER: [self._signer.sign(now, method, path, body)]})
+        now = self._client.wall_clock() + self._ahead_s
+        headers = Headers({HEADER: [self._client.signer.sign(now, method, path, body)]})
         if len(body) > ANNOUNCED_FROM:
-            headers.addRawHeader(ANNOUNCED, self._signer.announce(now, method, path, len(body)))
+            headers.addRawHeader(
+                ANNOUNCED, self._client.signer.announce(now, method, path, len(body))
+            )
         return headers
 
     def _start_timer(self, seconds: float, late: Callable[[], None]) -> Any:
         """Call `late` after so many seconds. Return a timer with `active()` and `cancel()`."""
-        if seconds != self._timeout:
-            return self.clock.callLater(seconds, late)
+        if seconds != self._client.timeout:
+            return self._clock.callLater(seconds, late)
         if self._timeouts is None:
-            self._timeouts = TimeoutQueue(self.clock, seconds)
+            self._timeouts = TimeoutQueue(self._clock, seconds)
         return self._timeouts.start_timeout(late)
 
     def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:

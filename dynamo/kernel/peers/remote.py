@@ -8,7 +8,7 @@ own.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from urllib.parse import quote
 
@@ -18,8 +18,8 @@ from twisted.internet.error import ConnectionLost
 from dynamo.errors import MissingChunks, PeerBroke, PeerRefused, PeerUnreachable, StorageFull
 from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.batch_queue import BatchQueue
-from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.peers.peer_link import PeerLink
+from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import READS, Lane, PeerReply, PeerRequest
@@ -32,20 +32,12 @@ REFUSALS = (400, 413)
 
 
 class RemoteReplica:
-    """The stored data of the member at the other end of `link`. `PeerClient.dial` makes it."""
+    """The peer `name` at `address` ("host:port"). It connects at the first request."""
 
-    def __init__(
-        self,
-        link: PeerLink,
-        me: LocalMember,
-        messages: MessageTable,
-        filled: set[BatchQueue],
-        is_slow: Callable[[], bool],
-    ) -> None:
-        self.name, self.address = link.name, link.address
-        self._link, self._me, self._protocol, self._messages = link, me, me.protocol, messages
+    def __init__(self, client: PeerClient, me: LocalMember, name: str, address: str) -> None:
+        self._client, self._me, self.name, self.address = client, me, name, address
+        self._link, self._protocol = PeerLink(client, me, name, address), me.protocol
         self._queues: dict[Lane, BatchQueue] = {}
-        self._filled, self._is_slow = filled, is_slow
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         if self._is_too_old_for(op.since):
@@ -60,7 +52,7 @@ class RemoteReplica:
 
     def _call_older(self, op: PeerRequest) -> Deferred[PeerReply]:
         """Do without sending `op`, because the peer would refuse the whole batch for it."""
-        substitute = self._messages.substitutes.get(type(op))
+        substitute = self._client.messages.substitutes.get(type(op))
         if substitute is None:
             return fail(PeerRefused(self.name, "runs an older release, which cannot do this"))
         return substitute(self, op)
@@ -75,11 +67,11 @@ class RemoteReplica:
         # Queues are made on demand: in a large cluster most members never talk to each other.
         queue = self._queues[lane] = BatchQueue(
             self.name,
-            self._link.clock,
+            self._client.reactor,
             self._send_batch,
             lane.in_flight_max,
-            self._filled,
-            is_slow=self._is_slow if lane is READS else lambda: False,
+            self._client.filled,
+            is_slow=self._client.is_slow if lane is READS else lambda: False,
             gathers=lane is READS,
         )
         return queue
@@ -134,7 +126,7 @@ class RemoteReplica:
             return [ErrorReply(PeerRefused.code, why)]
         if code != 200:
             raise PeerBroke(self.name, f"answered {code} to a batch")
-        origin, replies = self._messages.replies.open(data)
+        origin, replies = self._client.messages.replies.open(data)
         if origin is not None:
             self._me.note_origin(origin)
         return replies

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property, lru_cache
 from typing import Any
 
+import attrs
 from hyperlink import EncodedURL
 from treq.client import HTTPClient
 from treq.cookies import IndexableCookieJar
 from twisted.internet.interfaces import IOpenSSLContextFactory
 
+from dynamo.kernel.peers.batch_queue import BatchQueue
+from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.peers.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, PeerAgent, WholeBody
+from dynamo.kernel.wire.request_signing import Signer
 
 
 class ClosedJar(IndexableCookieJar):
@@ -68,3 +73,26 @@ def peer_client(
     """
     agent = PeerAgent(reactor, tls)
     return HTTPClient(agent, NO_COOKIES, WholeBody), agent
+
+
+@attrs.frozen(kw_only=True)
+class PeerClient:
+    """All that the connections of one node to its peers share."""
+
+    http: HTTPClient
+    reactor: Any
+    wall_clock: Callable[[], float]
+    signer: Signer
+    messages: MessageTable
+
+    timeout: float
+    """The usual limit of a request, in seconds."""
+
+    has_tls: bool = False
+    """True if requests go over TLS to the members that speak it."""
+
+    is_slow: Callable[[], bool] = lambda: False
+    """Returns True while this node's disk is slow. Those of the peers are then likely to be too."""
+
+    filled: set[BatchQueue] = attrs.field(factory=set)
+    """The queues in which requests are waiting."""

@@ -24,7 +24,7 @@ import attrs
 
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import host_of, hosts_of
-from dynamo.kernel.interfaces import RingChangeControl
+from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -56,7 +56,7 @@ class OwnershipTransfer(Task):
 
     puller: PartitionPuller
     hint_transfer: HintTransfer
-    changing: RingChangeControl
+    layouts: LayoutService
     """Knows which layout each member uses, and tells them when this node is ready."""
 
     read_dependencies: ReadDependencies
@@ -125,7 +125,7 @@ class OwnershipTransfer(Task):
         """Ask a member at the next step, because it has come up."""
         self.puller.appeared(name)
         self.hint_transfer.member_appeared()
-        if self._layout.knows(name) and self.changing.acked_layout(name) < self._layout.version:
+        if self._layout.knows(name) and self.layouts.acked_layout(name) < self._layout.version:
             self._stray = True
 
     # For operators.
@@ -178,8 +178,8 @@ class OwnershipTransfer(Task):
         return f"Waiting until {host_of(self._late)} uses version {version} of the layout."
 
     def _is_late(self, name: str) -> bool:
-        is_behind = self.changing.acked_layout(name) < self._layout.version
-        return is_behind and self.changing.is_awaited(name)
+        is_behind = self.layouts.acked_layout(name) < self._layout.version
+        return is_behind and self.layouts.is_awaited(name)
 
     def _is_there(self, name: str) -> bool:
         """Return True unless the member is down or unreachable. A suspect counts as up."""
@@ -280,7 +280,7 @@ class OwnershipTransfer(Task):
             size=progress.bytes,
             passed=self.hint_transfer.passed,
         )
-        self.changing.report_synced(self._done)
+        self.layouts.report_synced(self._done)
 
     def _note(self, why: str) -> None:
         """Remember what is missing, and log it if that lasts for more than a few seconds."""

@@ -233,11 +233,7 @@ class RecoveryProgress:
 
     def tenths(self) -> int:
         """Return how many tenths of the partitions are complete."""
-        return (
-            10 * (self._partitions - self.partitions_left) // self._partitions
-            if self._partitions
-            else 0
-        )
+        return 10 * self.complete_partitions // self._partitions if self._partitions else 0
 
     def sample(self, now: float) -> None:
         """Note the bytes received up to `now`, to measure the rate."""

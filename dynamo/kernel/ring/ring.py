@@ -149,13 +149,6 @@ class Ring:
         """Return the members of a host by index, or () if the host is not in the ring."""
         return self._by_host.get(host, ())
 
-    def member_for(self, host: str, partition: int) -> str:
-        """Return the member that stands for a host in the ranking of a partition.
-
-        Raises `KeyError` if the host is not in the ring.
-        """
-        return self._members_for(partition, [self._numbers[host]])[0]
-
     def partitions_owned(self, name: str) -> int:
         """Return the number of partitions that a member owns.
 
@@ -198,9 +191,9 @@ class Ring:
             zone = self._zones[node]
             counts[zone] = counts.get(zone, 0) + 1
         rounds: list[tuple[int, int, int]] = []
-        for place_in_walk, node in enumerate(waiting):
+        for index, node in enumerate(waiting):
             zone = self._zones[node]
-            rounds.append((counts.get(zone, 0), place_in_walk, node))
+            rounds.append((counts.get(zone, 0), index, node))
             counts[zone] = counts.get(zone, 0) + 1
         # Prefer zones with few copies, then follow the walk.
         rounds.sort()

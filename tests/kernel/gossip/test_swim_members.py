@@ -284,14 +284,6 @@ def test_a_member_that_left_is_forgotten_after_a_while() -> None:
     assert ("reaped", "b") in events(bed.effects)
 
 
-def test_an_operator_can_remove_a_dead_member() -> None:
-    """A running member cannot be removed in this way."""
-    bed = Bed().know(record("b", 1, DEAD), record("c"))
-    assert events(bed.swim.remove(bed.now, "b")) == [("left", "b")]
-    assert events(bed.swim.remove(bed.now, "c")) == []
-    assert events(bed.swim.remove(bed.now, "nobody")) == []
-
-
 def test_records_that_are_too_large_are_refused() -> None:
     """The caller gets an error, and nothing is cut off or lost (memberlist#191,
     CASSANDRA-20058)."""

@@ -282,7 +282,7 @@ def test_each_member_reports_the_layout_it_uses_and_the_one_it_has_data_for() ->
     seen, version = changes(n1), n1.view.layout.version
     assert [seen.acked_layout(name) for name in ("n1", "n2", "n3", "n9")] == [version] * 3 + [0]
     assert [
-        n1.view.layouts.synced_layout(name) == version for name in ("n1", "n2", "n3", "n9")
+        n1.view.layouts.progress.synced_layout(name) == version for name in ("n1", "n2", "n3", "n9")
     ] == [
         True,
         True,

@@ -43,7 +43,6 @@ def test_hosts_are_ranked_as_if_each_had_one_process(hosts: list[tuple[int, str,
     for partition in range(16):
         ranking = ring.ranking(partition)
         assert tuple(map(host_of, ranking)) == plain.ranking(partition)
-        assert ranking == tuple(ring.member_for(host_of(name), partition) for name in ranking)
         assert ring.owners(partition, 99) == ranking
     for host in ring.hosts:
         owned = sum(map(ring.partitions_owned, ring.members_of(host)))

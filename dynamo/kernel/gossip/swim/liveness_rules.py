@@ -13,8 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import msgspec
-
 from dynamo.kernel.gossip.swim import suspicion
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import Event
@@ -81,13 +79,6 @@ class LivenessRules:
         if entry.member.is_running:
             me = self._local.me.name
             self._accept(entry, entry.member.with_liveness(Liveness.DEAD), me, cause)
-
-    def remove(self, entry: Entry, cause: str) -> None:
-        """Mark a dead member as gone for good, because an operator decided so."""
-        if entry.member.liveness is Liveness.DEAD:
-            me = self._local.me.name
-            left = msgspec.structs.replace(entry.member, liveness=Liveness.LEFT, role=Role.LEAVING)
-            self._accept(entry, left, me, cause)
 
     def remember(self, member: MemberRecord) -> None:
         """Add a member known from this node's own disk.

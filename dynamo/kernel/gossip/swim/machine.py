@@ -320,16 +320,6 @@ class SwimMachine:
         local.timers.set(LINGER, now if alone else now + local.settings.leave_linger)
         return self._leave_call()
 
-    def remove(self, now: float, name: str) -> list[Effect]:
-        """Mark a dead member as gone for good, because an operator decided so.
-
-        Nothing happens if the member is not dead.
-        """
-        entry = self._table.get(name)
-        if self._enter_call(now) and entry is not None:
-            self._verdicts.remove(entry, "removed")
-        return self._leave_call()
-
     # Internals.
 
     def _enter_call(self, now: float) -> bool:

@@ -37,20 +37,11 @@ class RingChanges:
     view: ClusterView
     buckets: BucketTable
 
-    def acked_layout(self, name: str) -> int:
-        return self.layouts.acked_layout(name)
-
-    def is_awaited(self, name: str) -> bool:
-        return self.layouts.is_awaited(name)
-
     def missing_members(self) -> list[str]:
         return self.layouts.missing_members()
 
     def waits_for(self) -> list[str]:
         return self.layouts.waits_for()
-
-    def report_synced(self, version: int) -> None:
-        self.layouts.report_synced(version)
 
     async def leave(self, *, force: bool = False) -> Layout:
         return await self._take_out("leave", host_of(self.layouts.me.name), force)

@@ -35,6 +35,7 @@ from dynamo.kernel.membership.layout.progress import (
 )
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
+from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import (
     BIRTH_BITS,
@@ -82,6 +83,7 @@ log = make_logger()
 class LayoutHost(ProgressHost, Protocol):
     """The knowledge about the members that the layout service needs."""
 
+    peers: PeerTable
     processes: HostMembers
 
     def replica(self, name: str) -> Replica:
@@ -98,9 +100,6 @@ class LayoutHost(ProgressHost, Protocol):
 
     def invite_processes(self) -> None:
         """Tell by gossip how many processes of this node's host may take part."""
-
-    def joiners(self, layout: Layout) -> dict[RingMember, bool]:
-        """Return the other hosts that want to join, and for each whether it can be added now."""
 
     def update_description(self, **changes: Any) -> None:
         """Change what this node publishes about itself by gossip."""
@@ -337,10 +336,6 @@ class LayoutService:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
         return self.progress.acked_layout(name)
 
-    def synced_layout(self, name: str) -> int:
-        """Return the latest layout version for which a member holds all the data it has to hold."""
-        return self.progress.synced_layout(name)
-
     def is_awaited(self, name: str) -> bool:
         """Return True if a change waits for a member, because it is up and can follow."""
         return self.progress.is_awaited(self.layout, name)
@@ -546,7 +541,7 @@ class LayoutService:
         fails.
         """
         now, rank = self._clock.seconds(), 0
-        joiners = {} if layout.knows(self.me.name) else self._host.joiners(layout)
+        joiners = {} if layout.knows(self.me.name) else self._host.peers.joiners(layout)
         if joiners:
             rank = 1 + sum(m.name < self.me.name for m, ready in joiners.items() if ready)
         if self._asks_since[0] != layout.version:
