@@ -1,7 +1,6 @@
 """Measures how fast real nodes notice each other's starts and crashes, and at what traffic.
 
-The script starts the nodes on this machine in a temporary folder, stops them again, and prints
-Markdown. The times come from the nodes' logs. A start counts from the start of the process, and a
+The times come from the nodes' own records. A start counts from the start of the process, and a
 crash or a stop from the signal.
 
 The traffic is measured while nothing happens, with the nodes' own counters. It includes 28 bytes of
@@ -11,6 +10,7 @@ from time to time.
 
 from __future__ import annotations
 
+import json
 import re
 import signal
 import statistics
@@ -20,19 +20,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import get_args
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import TWISTD, Process, free_port, stop_all
 from bench.harness.report import make_parser, publish, say, verdict
-from dynamo.kernel.gossip.swim.effects import Event
-from dynamo.kernel.gossip.udp import _WORDS
 
 UDP_HEADER_BYTES = 28
 PATIENCE_S = 60.0
-LINE = re.compile(r"^(\S+Z) \w+ +(\S+) ([a-z ]+) \(")
-EVENTS = {_WORDS.get(event, event): event for event in get_args(Event)}
-"""The events of membership, by the words that the log has for them."""
+ASK_EVERY_S = 0.7
+"""The nodes note the times of events themselves. To ask them more often would slow them down."""
 
 MARKS = {
     "kill, all know": {"lan": 4.0, "local": 1.5},
@@ -45,7 +41,7 @@ MARKS = {
 
 @dataclass
 class Node:
-    """A node of the cluster, with its process and the events in its log."""
+    """A node of the cluster, with its process and the events that it has told."""
 
     name: str
     folder: Path
@@ -53,8 +49,7 @@ class Node:
     conf: Path
     process: Process | None = None
     began: float = 0.0
-    events: list[tuple[float, str, str]] = field(default_factory=list)
-    _read: int = 0
+    events: set[tuple[float, str, str]] = field(default_factory=set)
 
     def start(self) -> None:
         self.began = time.time()
@@ -69,16 +64,12 @@ class Node:
         self.process = None
         return at
 
-    def seen(self) -> list[tuple[float, str, str]]:
-        """Return all membership events in the node's log, as time, event and member."""
-        text = (self.folder / f"{self.name}.log").read_text("utf-8", "replace")
-        end = text.rfind("\n") + 1
-        for line in text[self._read : end].splitlines():
-            found = LINE.match(line)
-            if found and found[3] in EVENTS:
-                at = datetime.fromisoformat(found[1].replace("Z", "+00:00")).timestamp()
-                self.events.append((at, EVENTS[found[3]], found[2]))
-        self._read = end
+    def seen(self) -> set[tuple[float, str, str]]:
+        """Return all membership events that the node has had, as time, event and member."""
+        answer = b"" if self.process is None else self.process.ask("GET", "/v1/cluster")[1]
+        for each in json.loads(answer or b"{}").get("gossip", {}).get("events", ()):
+            at = datetime.fromisoformat(each["at"]).timestamp()
+            self.events.add((at, each["event"], each["member"]))
         return self.events
 
 
@@ -95,7 +86,6 @@ class Cluster:
                 f"listen: {{api: 127.0.0.1:{api}, cluster: 127.0.0.1:{cluster}}}\n"
                 f"cluster: {{name: bench, seeds: [127.0.0.1:{ports[0][1]}], partitions: 64}}\n"
                 f"gossip: {{profile: {profile}}}\n"
-                "log: {level: debug}\n"
             )
             self.nodes.append(Node(f"n{number}", folder, api, conf))
 
@@ -106,21 +96,21 @@ class Cluster:
     def wait(
         self, observers: Iterable[Node], events: Sequence[str], name: str, since: float
     ) -> list[float]:
-        """Wait until all observers have logged one of these events about the member `name`.
+        """Wait until all observers have had one of these events about the member `name`.
 
         Return how many seconds after `since` each of them did, in rising order.
         """
         left, found = {node.name: node for node in observers}, []
         deadline = time.monotonic() + PATIENCE_S
         while left:
+            time.sleep(ASK_EVERY_S)
             for node in list(left.values()):
                 at = [t for t, event, who in node.seen() if who == name and event in events]
-                if at and at[-1] >= since - 0.001:
+                if at and max(at) >= since - 0.001:
                     found.append(min(t for t in at if t >= since - 0.001) - since)
                     del left[node.name]
             if time.monotonic() > deadline:
                 raise SystemExit(f"{', '.join(left)} did not see {name} {events}")
-            time.sleep(0.02)
         return sorted(found)
 
     def counters(self) -> dict[str, tuple[float, float]]:
