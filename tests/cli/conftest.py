@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fake_store import FakeStore, fake_store
+from tests.support.scripted_node import ScriptedNode, scripted_node
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +29,7 @@ def _own_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
 
 
 @pytest.fixture
-def store() -> Iterator[FakeStore]:
+def store() -> Iterator[ScriptedNode]:
     """Return a running server."""
-    with fake_store() as running:
+    with scripted_node() as running:
         yield running

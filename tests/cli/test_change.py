@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.fake_store import FakeStore, FakeTime, Reply, member, problem, run_command
+from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, member, problem, run_command
 
 PLAN = {
     "moves": [{"from": "n1", "to": "n4"}, {"from": "n2", "to": "n4"}],
@@ -18,13 +18,11 @@ PLAN = {
 }
 
 
-def sent(store: FakeStore, method: str) -> list[Any]:
+def sent(store: ScriptedNode, method: str) -> list[Any]:
     return [json.loads(seen.body) for seen in store.requests(method)]
 
 
-def test_a_new_bucket_gets_only_the_given_properties(store: FakeStore) -> None:
-    store.prepare("GET /v1/buckets/new", problem(404, "no_such_bucket", "No."))
-    store.prepare("PUT /v1/buckets/new", Reply(201, {"name": "new"}))
+def test_a_new_bucket_gets_only_the_given_properties(store: ScriptedNode) -> None:
     args = ("bucket", "make", "new/", "--n", "2", "--r", "quorum")
     assert run_command(*args, url=store.url).exit_code == 0
     assert sent(store, "PUT") == [{"n": 2, "r": "quorum"}]
@@ -40,24 +38,24 @@ def test_an_unknown_verb_leads_to_the_closest_one(words: str, close: str) -> Non
     assert f"`dynamo {close}`" in result.stderr
 
 
-def test_buckets_and_keys_can_be_created_as_elsewhere(store: FakeStore) -> None:
+def test_buckets_and_keys_can_be_created_as_elsewhere(store: ScriptedNode) -> None:
     assert "already" in run_command("bucket", "create", "photos", url=store.url).stderr
 
 
-def test_make_does_not_reset_a_bucket_that_exists(store: FakeStore) -> None:
+def test_make_does_not_reset_a_bucket_that_exists(store: ScriptedNode) -> None:
     result = run_command("bucket", "make", "photos", url=store.url)
     assert (result.exit_code, store.requests("PUT")) == (1, [])
 
 
-def test_set_keeps_the_other_properties(store: FakeStore) -> None:
-    store.prepare("PUT /v1/buckets/photos", Reply(200, {}))
+def test_set_keeps_the_other_properties(store: ScriptedNode) -> None:
+    assert run_command("bucket", "set", "photos", "--r", "2", url=store.url).exit_code == 0
     assert run_command("bucket", "set", "photos", "--w", "1", url=store.url).exit_code == 0
-    assert sent(store, "PUT") == [{"r": 2, "w": 1, "conflicts": "siblings"}]
+    assert sent(store, "PUT")[-1] == {"r": 2, "w": 1, "conflicts": "siblings"}
     assert run_command("bucket", "set", "photos", url=store.url).exit_code == 2
     assert run_command("bucket", "set", "nix", "--w", "1", url=store.url).exit_code == 3
 
 
-def test_set_can_take_properties_away(store: FakeStore) -> None:
+def test_set_can_take_properties_away(store: ScriptedNode) -> None:
     """The node gives a property without a value the cluster's default."""
     now = {"n": 5, "r": 2, "w": "quorum", "quorum": "strict", "max_bytes": 7, "conflicts": "latest"}
     store.prepare("GET /v1/buckets/photos", Reply(200, now))
@@ -69,12 +67,12 @@ def test_set_can_take_properties_away(store: FakeStore) -> None:
 
 
 @pytest.mark.parametrize("args", [["--n", "0"], ["--w", "some"], ["--conflicts", "none"]])
-def test_wrong_properties_are_not_sent(store: FakeStore, args: list[str]) -> None:
+def test_wrong_properties_are_not_sent(store: ScriptedNode, args: list[str]) -> None:
     assert run_command("bucket", "set", "photos", *args, url=store.url).exit_code == 2
     assert store.seen == []
 
 
-def test_buckets_show_their_size_if_the_node_knows_it(store: FakeStore) -> None:
+def test_buckets_show_their_size_if_the_node_knows_it(store: ScriptedNode) -> None:
     old = {"name": "old", "created": "2027-01-15T07:00:00Z", "n": None, "conflicts": "latest"}
     new = {**old, "name": "new", "objects": 25, "bytes": 3_400_000, "exact": False}
     store.prepare("GET /v1/buckets", Reply(200, {"buckets": [old, new]}))
@@ -87,18 +85,17 @@ def test_buckets_show_their_size_if_the_node_knows_it(store: FakeStore) -> None:
 
 
 @pytest.mark.parametrize("args", [["bucket", "rm", "photos"], ["rm", "-r", "photos/dir"]])
-def test_without_a_terminal_a_question_needs_yes(store: FakeStore, args: list[str]) -> None:
-    store.files["photos"]["dir/a"] = b"1"
+def test_without_a_terminal_a_question_needs_yes(store: ScriptedNode, args: list[str]) -> None:
+    store.fill({"dir/a": b"1"})
     result = run_command(*args, url=store.url)
     assert result.exit_code == 2
     assert "add --yes" in result.stderr
     assert store.requests("DELETE") == []
-    store.prepare("DELETE /v1/buckets/photos", Reply(204))
     assert run_command(*args, "--yes", url=store.url).exit_code == 0
     assert len(store.requests("DELETE")) == 1
 
 
-def test_a_bucket_that_an_earlier_try_deleted_is_deleted(store: FakeStore) -> None:
+def test_a_bucket_that_an_earlier_try_deleted_is_deleted(store: ScriptedNode) -> None:
     store.prepare(
         "DELETE /v1/buckets/photos",
         Reply(200, b"....", breaks_after=1),
@@ -116,7 +113,7 @@ def test_a_bucket_that_an_earlier_try_deleted_is_deleted(store: FakeStore) -> No
     ],
 )
 def test_all_tries_of_a_change_have_the_same_key(
-    store: FakeStore, method: str, args: list[str]
+    store: ScriptedNode, method: str, args: list[str]
 ) -> None:
     """So the second one does not delete a bucket that somebody has made since the first one."""
     lost = Reply(200, b"....", breaks_after=1)
@@ -127,13 +124,13 @@ def test_all_tries_of_a_change_have_the_same_key(
     assert keys[0] == keys[1]
 
 
-def test_rm_deletes_files_and_folders(store: FakeStore) -> None:
+def test_rm_deletes_files_and_folders(store: ScriptedNode) -> None:
     files = {"a": b"", "dir": b"", "dir/b": b"", "dir/c/d": b"", "dir-e": b"", "f": b""}
-    store.files["photos"] = dict(files)
+    store.fill(dict(files))
     assert run_command("rm", "photos/a", "photos/f", url=store.url).exit_code == 0
     result = run_command("rm", "-r", "photos/dir/", "--yes", url=store.url)
     assert (result.exit_code, result.stderr) == (0, "Deleted: 2 files.\n")
-    assert sorted(store.files["photos"]) == ["dir", "dir-e"]
+    assert sorted(store.files()) == ["dir", "dir-e"]
 
 
 @pytest.mark.parametrize(
@@ -148,9 +145,9 @@ def test_rm_deletes_files_and_folders(store: FakeStore) -> None:
     ],
 )
 def test_rm_deletes_nothing_if_a_name_is_wrong(
-    store: FakeStore, args: list[str], status: int
+    store: ScriptedNode, args: list[str], status: int
 ) -> None:
-    store.files["photos"] = {"a": b"", "dir/b": b""}
+    store.fill({"a": b"", "dir/b": b""})
     assert run_command("rm", *args, url=store.url).exit_code == status
     assert store.requests("DELETE") == []
 
@@ -163,13 +160,13 @@ def test_rm_deletes_nothing_if_a_name_is_wrong(
         (["--weight", "n3:2"], "5.4 GB move in about 3 min."),
     ],
 )
-def test_a_plan_is_one_line(store: FakeStore, args: list[str], text: str) -> None:
+def test_a_plan_is_one_line(store: ScriptedNode, args: list[str], text: str) -> None:
     store.prepare("GET /v1/ring/plan", Reply(200, PLAN))
     result = run_command("ring", "plan", *args, url=store.url)
     assert result.stdout == f"{text} Never fewer than 3 copies. Clients notice nothing.\n"
 
 
-def test_a_plan_names_the_node_with_the_only_complete_copies(store: FakeStore) -> None:
+def test_a_plan_names_the_node_with_the_only_complete_copies(store: ScriptedNode) -> None:
     store.prepare("GET /v1/ring/plan", Reply(200, {**PLAN, "lowest_copies": 0}))
     result = run_command("ring", "plan", "--remove", "n3", url=store.url)
     assert result.stdout.endswith(
@@ -178,7 +175,7 @@ def test_a_plan_names_the_node_with_the_only_complete_copies(store: FakeStore) -
     )
 
 
-def test_leave_asks_the_node_itself_and_follows_the_change(store: FakeStore) -> None:
+def test_leave_asks_the_node_itself_and_follows_the_change(store: ScriptedNode) -> None:
     store.members.append(member("n3", api=store.members[0]["api"]))
     change = {"joining": [], "leaving": ["n3"], "partitions_left": 12, "seconds_left": None}
     known = {**store.cluster, "members": store.members}
@@ -193,7 +190,7 @@ def test_leave_asks_the_node_itself_and_follows_the_change(store: FakeStore) -> 
     assert sent(store, "POST") == [{"force": False}]
 
 
-def test_a_change_that_would_be_refused_is_not_asked_for(store: FakeStore) -> None:
+def test_a_change_that_would_be_refused_is_not_asked_for(store: ScriptedNode) -> None:
     store.members.append(member("n3", liveness="dead"))
     why = 'Without n3 there are 2 members: add a node, or send {"force": true}.'
     store.prepare("GET /v1/ring/plan", Reply(200, {**PLAN, "why_not": why}))
@@ -206,13 +203,13 @@ def test_a_change_that_would_be_refused_is_not_asked_for(store: FakeStore) -> No
     assert sent(store, "POST") == [{"name": "n3", "force": True}]
 
 
-def test_an_unknown_node_is_not_there(store: FakeStore) -> None:
+def test_an_unknown_node_is_not_there(store: ScriptedNode) -> None:
     for verb in ("leave", "remove", "replace", "cancel"):
         result = run_command("ring", verb, "n9", url=store.url)
         assert (result.exit_code, "The members are n1." in result.stderr) == (3, True)
 
 
-def test_replace_prints_the_configuration_of_the_new_node(store: FakeStore) -> None:
+def test_replace_prints_the_configuration_of_the_new_node(store: ScriptedNode) -> None:
     addresses = {"api": "192.0.2.3:8001", "s3": "192.0.2.3:9001"}
     store.members.append(member("n3", liveness="dead", zone="z3", **addresses))
     result = run_command("ring", "replace", "n3", url=store.url)
@@ -224,21 +221,21 @@ def test_replace_prints_the_configuration_of_the_new_node(store: FakeStore) -> N
     assert run_command("ring", "replace", "n1", url=store.url).exit_code == 1
 
 
-def test_cancel_lets_a_node_stay(store: FakeStore) -> None:
+def test_cancel_lets_a_node_stay(store: ScriptedNode) -> None:
     store.prepare("POST /v1/cluster/leave", Reply(202, {}))
     assert run_command("ring", "cancel", "n1", url=store.url).stderr == "n1 stays.\n"
     assert sent(store, "POST") == [{"cancel": True}]
 
 
-def test_an_empty_bucket_has_nothing_to_delete(store: FakeStore) -> None:
+def test_an_empty_bucket_has_nothing_to_delete(store: ScriptedNode) -> None:
     """That is no error, because a script may delete the files twice. There is no question."""
-    store.files["empty"] = {}
+    store.fill({}, "empty")
     result = run_command("rm", "-r", "empty", url=store.url)
     assert (result.exit_code, result.stderr) == (0, "Deleted: 0 files.\n")
     assert run_command("rm", "-r", "empty/dir/", url=store.url).exit_code == 3
 
 
-def test_rm_says_why_the_store_refuses(store: FakeStore) -> None:
+def test_rm_says_why_the_store_refuses(store: ScriptedNode) -> None:
     refusal = problem(403, "wrong_secret", "The token is wrong.")
     for method in ("GET", "HEAD"):
         store.prepare(f"{method} /v1/buckets/photos/objects/a", refusal)

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.client.login import Login, store_login
 from dynamo.features.s3.verbs.client_settings import S3_CLIENTS, settings_for
-from tests.support.fake_store import FakeStore, Reply, member, problem, run_command
+from tests.support.scripted_node import Reply, ScriptedNode, member, problem, run_command
 
 PAGE = Path(__file__).parents[2] / "docs" / "S3.md"
 
@@ -28,7 +28,7 @@ def test_the_help_names_all_clients() -> None:
 
 
 def test_connect_prints_the_address_of_the_node_that_was_asked_and_the_key(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.members = [member("n0", s3="s3.n0:9001"), {**store.members[0], "s3": "s3.n1:9001"}]
     monkeypatch.setenv("DYNAMO_KEY", "DK1.se.cret")
@@ -37,7 +37,7 @@ def test_connect_prints_the_address_of_the_node_that_was_asked_and_the_key(
     assert result.stderr == ""
 
 
-def test_connect_takes_the_key_of_the_login(store: FakeStore) -> None:
+def test_connect_takes_the_key_of_the_login(store: ScriptedNode) -> None:
     """The node that made it has shown it only once."""
     store.members = [{**store.members[0], "s3": "s3.n1:9001"}]
     store_login(Login(store.url, "DK1.secret"))
@@ -45,7 +45,7 @@ def test_connect_takes_the_key_of_the_login(store: FakeStore) -> None:
     assert result.stdout == settings_for("rclone", "http://s3.n1:9001", "DK1", "secret")
 
 
-def test_connect_names_another_member_if_the_node_does_not_serve_s3(store: FakeStore) -> None:
+def test_connect_names_another_member_if_the_node_does_not_serve_s3(store: ScriptedNode) -> None:
     """An older release does not say whether it does."""
     dead = member("n2", s3="s3.n2:9001", liveness="dead")
     store.members += [dead, member("n3", s3=None), member("n4", s3="s3.n4:9001")]
@@ -55,14 +55,14 @@ def test_connect_names_another_member_if_the_node_does_not_serve_s3(store: FakeS
 
 
 def test_connect_asks_for_the_bucket_if_the_settings_name_one(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_KEY", "DK1.secret")
     asked = ("connect", "restic", "--s3", "http://127.0.0.1:9001")
     assert "in the place of BUCKET" in run_command(*asked, url=store.url).stderr
 
 
-def test_connect_needs_no_admin_token(store: FakeStore) -> None:
+def test_connect_needs_no_admin_token(store: ScriptedNode) -> None:
     refusal = problem(403, "access_denied", "The access key 'DK1' may not do this.")
     store.prepare("GET /v1/cluster", refusal)
     store.prepare("GET /v1/access", Reply(200, {"client": "key", "s3": "s3.n1:9001"}))
@@ -74,7 +74,7 @@ def test_connect_needs_no_admin_token(store: FakeStore) -> None:
     ("client", "says"), [("nobody", "Log in with"), ("key", "does not serve S3. Name another")]
 )
 def test_connect_does_not_deny_what_it_may_not_see(
-    store: FakeStore, client: str, says: str
+    store: ScriptedNode, client: str, says: str
 ) -> None:
     refusal = problem(403, "no_credentials", "Without the admin token nobody may do this.")
     store.prepare("GET /v1/cluster", refusal)
@@ -93,7 +93,7 @@ def test_connect_says_how_a_client_trusts_certificates_that_the_nodes_made() -> 
     assert [word for word in told.split() if "=" in word] == ["SSL_CERT_FILE=/PATH/ca.pem"]
 
 
-def test_connect_explains_how_to_switch_s3_on(store: FakeStore) -> None:
+def test_connect_explains_how_to_switch_s3_on(store: ScriptedNode) -> None:
     result = run_command("connect", "aws", url=store.url)
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr.startswith("No node serves S3. Add `s3: 127.0.0.1:9001`")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 from pathlib import Path
 from threading import Thread
@@ -12,10 +13,10 @@ from blake3 import blake3
 
 from dynamo.cli.copying.upload import KEPT_BYTES
 from dynamo.cli.verbs.cp import FAILURES_MAX
-from tests.support.fake_store import (
-    FakeStore,
+from tests.support.scripted_node import (
     FakeTime,
     Reply,
+    ScriptedNode,
     file_reply,
     problem,
     run_command,
@@ -46,10 +47,10 @@ def make(**files: str) -> None:
         (["-r", ".", "photos/"], ["cat", "dir/a", "dir/sub/b"]),
     ],
 )
-def test_names_of_uploads(store: FakeStore, args: list[str], stored: list[str]) -> None:
+def test_names_of_uploads(store: ScriptedNode, args: list[str], stored: list[str]) -> None:
     make(cat="meow", dir__a="1", dir__sub__b="2")
     assert run_command("cp", *args, url=store.url).exit_code == 0
-    assert sorted(store.files["photos"]) == stored
+    assert sorted(store.files()) == stored
 
 
 @pytest.mark.parametrize(
@@ -67,29 +68,30 @@ def test_names_of_uploads(store: FakeStore, args: list[str], stored: list[str]) 
         (["-r", "photos/cat", "dog"], ["dog"]),
     ],
 )
-def test_names_of_downloads(store: FakeStore, args: list[str], written: list[str]) -> None:
-    store.files["photos"] = {"cat": b"meow", "dir/a": b"1", "dir/sub/b": b"2"}
+def test_names_of_downloads(store: ScriptedNode, args: list[str], written: list[str]) -> None:
+    store.fill({"cat": b"meow", "dir/a": b"1", "dir/sub/b": b"2"})
     Path("old").mkdir()
     assert run_command("cp", *args, url=store.url).exit_code == 0
     files = [str(path) for path in Path().rglob("*") if path.is_file()]
     assert sorted(files) == written
 
 
-def test_a_copy_within_the_store_keeps_what_was_stored_with_it(store: FakeStore) -> None:
+def test_a_copy_within_the_store_keeps_what_was_stored_with_it(store: ScriptedNode) -> None:
     headers = {"Content-Type": "image/jpeg", "X-Dynamo-Meta-Camera": "old", "X-Other": "1"}
     reply = file_reply(b"meow")
     store.prepare(CAT, Reply(200, b"meow", {**reply.headers, **headers}))
-    store.files["backup"] = {}
+    store.fill({}, "backup")
     assert run_command("cp", "photos/cat.jpg", "backup/", url=store.url).exit_code == 0
-    assert store.files["backup"] == {"cat.jpg": b"meow"}
+    assert store.files("backup") == {"cat.jpg": b"meow"}
     sent = store.requests("PUT")[0].headers
     assert (sent["content-type"], sent["x-dynamo-meta-camera"]) == ("image/jpeg", "old")
     assert "x-other" not in sent
     assert "x-dynamo-context" not in sent
 
 
-def test_one_of_several_versions_can_replace_all(store: FakeStore) -> None:
-    store.files["photos"]["cat"] = b"meow"
+def test_one_of_several_versions_can_replace_all(store: ScriptedNode) -> None:
+    store.prepare("GET /v1/buckets/photos/objects/cat", file_reply(b"meow"))
+    store.prepare("PUT /v1/buckets/photos/objects/cat", Reply(200, {"etag": ""}))
     args = ("cp", "photos/cat", "photos/cat", "--version", "n1.2")
     assert run_command(*args, url=store.url).exit_code == 0
     assert store.requests("GET")[-1].query == {"version": "n1.2"}
@@ -110,17 +112,17 @@ def test_one_of_several_versions_can_replace_all(store: FakeStore) -> None:
     ],
 )
 def test_cp_refuses_ambiguous_arguments_and_uploads_nothing(
-    store: FakeStore, args: list[str], text: str
+    store: ScriptedNode, args: list[str], text: str
 ) -> None:
     make(cat="meow", dir__a="1")
-    store.files["photos"]["dir/a"] = b"1"
+    store.fill({"dir/a": b"1"})
     result = run_command("cp", *args, url=store.url)
     assert result.exit_code == 2
     assert text in result.stderr
     assert not store.requests("PUT")
 
 
-def test_an_upload_carries_its_digest_and_a_key_of_its_own(store: FakeStore) -> None:
+def test_an_upload_carries_its_digest_and_a_key_of_its_own(store: ScriptedNode) -> None:
     make(a="1", b="2")
     assert run_command("cp", "a", "b", "photos/", url=store.url).exit_code == 0
     sent = {seen.path[-1]: seen.headers for seen in store.requests("PUT")}
@@ -128,7 +130,7 @@ def test_an_upload_carries_its_digest_and_a_key_of_its_own(store: FakeStore) -> 
     assert len({headers["idempotency-key"] for headers in sent.values()}) == 2
 
 
-def test_an_upload_is_sent_again_with_the_same_key(store: FakeStore) -> None:
+def test_an_upload_is_sent_again_with_the_same_key(store: ScriptedNode) -> None:
     Path("cat.jpg").write_bytes(b"meow" * 100_000)
     stored = Reply(200, {"etag": ""})
     busy = problem(503, "overloaded", "Later.")
@@ -140,7 +142,7 @@ def test_an_upload_is_sent_again_with_the_same_key(store: FakeStore) -> None:
     assert sent[0].headers["content-type"] == "image/jpeg"
 
 
-def test_a_file_that_changes_on_the_way_is_named(store: FakeStore) -> None:
+def test_a_file_that_changes_on_the_way_is_named(store: ScriptedNode) -> None:
     make(**{"cat.jpg": "meow"})
     store.prepare(PUT_CAT, problem(400, "digest_mismatch", "The digest differs."))
     result = run_command("cp", "cat.jpg", "photos/", url=store.url)
@@ -151,13 +153,13 @@ def test_a_file_that_changes_on_the_way_is_named(store: FakeStore) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 3, KEPT_BYTES, KEPT_BYTES + 3])
-def test_the_standard_input_is_stored(store: FakeStore, size: int) -> None:
+def test_the_standard_input_is_stored(store: ScriptedNode, size: int) -> None:
     data = os.urandom(size)
     assert run_command("cp", "-", "photos/x", url=store.url, input=data).exit_code == 0
-    assert store.files["photos"]["x"] == data
+    assert store.files()["x"] == data
 
 
-def test_a_long_input_cannot_be_sent_twice(store: FakeStore) -> None:
+def test_a_long_input_cannot_be_sent_twice(store: ScriptedNode) -> None:
     store.prepare("PUT /v1/buckets/photos/objects/x", Reply(200, b"....", breaks_after=1))
     data = bytes(KEPT_BYTES + 1)
     result = run_command("cp", "-", "photos/x", url=store.url, input=data)
@@ -165,16 +167,16 @@ def test_a_long_input_cannot_be_sent_twice(store: FakeStore) -> None:
     assert "cannot be read a second time" in result.stderr
 
 
-def test_a_file_goes_to_the_standard_output(store: FakeStore) -> None:
+def test_a_file_goes_to_the_standard_output(store: ScriptedNode) -> None:
     data = os.urandom(1_000_000)
-    store.files["photos"]["x"] = data
+    store.fill({"x": data})
     result = run_command("cp", "photos/x", "-", url=store.url)
     assert (result.exit_code, result.stdout_bytes, result.stderr) == (0, data, "")
 
 
-def test_a_named_pipe_is_not_replaced_by_a_file(store: FakeStore) -> None:
+def test_a_named_pipe_is_not_replaced_by_a_file(store: ScriptedNode) -> None:
     """Root would otherwise replace /dev/null."""
-    store.files["photos"]["x"] = b"meow"
+    store.fill({"x": b"meow"})
     os.mkfifo("pipe")
     read: list[bytes] = []
     reader = Thread(target=lambda: read.append(Path("pipe").read_bytes()))
@@ -185,9 +187,9 @@ def test_a_named_pipe_is_not_replaced_by_a_file(store: FakeStore) -> None:
     assert Path("pipe").is_fifo()
 
 
-def test_a_download_goes_on_after_a_broken_connection(store: FakeStore) -> None:
+def test_a_download_goes_on_after_a_broken_connection(store: ScriptedNode) -> None:
     data = os.urandom(1_000_000)
-    store.files["photos"]["cat.jpg"] = data
+    store.fill({"cat.jpg": data})
     whole = file_reply(data)
     middle = {**whole.headers, "Content-Range": "bytes 300000-999999/1000000"}
     end = {**whole.headers, "Content-Range": "bytes 700000-999999/1000000"}
@@ -204,7 +206,7 @@ def test_a_download_goes_on_after_a_broken_connection(store: FakeStore) -> None:
     assert asked[1]["if-range"] == f'"{blake3(data).hexdigest()}"'
 
 
-def test_a_file_that_is_replaced_meanwhile_is_read_anew(store: FakeStore) -> None:
+def test_a_file_that_is_replaced_meanwhile_is_read_anew(store: ScriptedNode) -> None:
     old, new = os.urandom(500_000), os.urandom(400_000)
     store.prepare(CAT, file_reply(old, breaks_after=300_000), file_reply(new))
     assert run_command("cp", "photos/cat.jpg", ".", url=store.url).exit_code == 0
@@ -216,13 +218,13 @@ def test_a_file_that_is_replaced_meanwhile_is_read_anew(store: FakeStore) -> Non
     assert "was replaced while it was copied" in result.stderr
 
 
-def test_wrong_bytes_are_not_accepted(store: FakeStore) -> None:
+def test_wrong_bytes_are_not_accepted(store: ScriptedNode) -> None:
     store.prepare(CAT, Reply(200, b"meow", file_reply(b"woof").headers))
     assert run_command("cp", "photos/cat.jpg", ".", url=store.url).exit_code == 1
     assert list(Path().iterdir()) == []
 
 
-def test_the_versions_of_a_file_are_listed(store: FakeStore) -> None:
+def test_the_versions_of_a_file_are_listed(store: ScriptedNode) -> None:
     version = {"node": "n1", "modified": "2027-01-15T07:30:00Z", "size": 3_400_000, "etag": "x"}
     versions = [{"id": "n1.5", **version}, {"id": "n2.1", **version}]
     store.prepare(CAT, Reply(300, {"versions": versions, "context": "x"}))
@@ -232,15 +234,17 @@ def test_the_versions_of_a_file_are_listed(store: FakeStore) -> None:
     assert "\n  n1.5  from n1, today 07:30, 3.4 MB\n" in result.stderr
 
 
-def test_other_files_are_copied_if_some_fail(store: FakeStore) -> None:
-    store.files["photos"] = {
-        "a": b"1",
-        "../x": b"2",
-        "b//c": b"3",
-        "/etc/x": b"4",
-        "\x1b[2Jz": b"5",
-    }
-    store.files["photos"]["empty/"] = b""
+def test_other_files_are_copied_if_some_fail(store: ScriptedNode) -> None:
+    store.fill(
+        {
+            "a": b"1",
+            "../x": b"2",
+            "b//c": b"3",
+            "/etc/x": b"4",
+            "\x1b[2Jz": b"5",
+        }
+    )
+    store.fill({"empty/": b""})
     result = run_command("cp", "-r", "photos/", "./new", url=store.url)
     assert result.exit_code == 1
     assert "photos/../x: This name cannot be used on a disk." in result.stderr
@@ -249,7 +253,7 @@ def test_other_files_are_copied_if_some_fail(store: FakeStore) -> None:
     assert sorted(os.listdir("new")) == ["\x1b[2Jz", "a"]
 
 
-def test_special_files_are_named_and_left_out(store: FakeStore) -> None:
+def test_special_files_are_named_and_left_out(store: ScriptedNode) -> None:
     make(dir__a="1")
     os.mkfifo("dir/pipe")
     os.symlink("a", "dir/link")
@@ -260,39 +264,39 @@ def test_special_files_are_named_and_left_out(store: FakeStore) -> None:
     assert "dir/pipe: This is not a file." in result.stderr
     assert "dir/lost: This link leads nowhere." in result.stderr
     assert "dir/up: Links to folders are not followed." in result.stderr
-    assert store.files["photos"] == {"dir/a": b"1", "dir/link": b"1"}
+    assert store.files() == {"dir/a": b"1", "dir/link": b"1"}
 
 
-def test_a_missing_bucket_ends_everything_at_once(store: FakeStore) -> None:
+def test_a_missing_bucket_ends_everything_at_once(store: ScriptedNode) -> None:
     make(**{f"dir__{number}": "1" for number in range(50)})
     result = run_command("cp", "-r", "./dir", "nix/", url=store.url)
     assert (result.exit_code, result.stderr) == (3, "There is no bucket named 'nix'.\n")
     assert len(store.requests("PUT")) <= 4
 
 
-def test_it_stops_after_many_failures(store: FakeStore) -> None:
-    store.files["photos"] = {f"../{number}": b"" for number in range(FAILURES_MAX + 50)}
+def test_it_stops_after_many_failures(store: ScriptedNode) -> None:
+    store.fill({f"../{number}": b"" for number in range(FAILURES_MAX + 50)})
     result = run_command("cp", "-r", "photos/", "./new", url=store.url)
     assert result.exit_code == 1
     assert "The rest was not tried" in result.stderr
     assert result.stderr.count("cannot be used on a disk") < FAILURES_MAX + 5
 
 
-def test_a_local_path_that_looks_like_a_stored_one_is_explained(store: FakeStore) -> None:
+def test_a_local_path_that_looks_like_a_stored_one_is_explained(store: ScriptedNode) -> None:
     make(dir__a="1")
     result = run_command("cp", "dir/a", "photos/", url=store.url)
     assert result.exit_code == 3
     assert "The file on this machine is ./dir/a." in result.stderr
 
 
-def test_json_prints_the_answer_to_each_upload(store: FakeStore) -> None:
+def test_json_prints_the_answer_to_each_upload(store: ScriptedNode) -> None:
     make(a="1", b="2")
     result = run_command("cp", "a", "b", "photos/", "--json", url=store.url, time=FakeTime())
     assert result.exit_code == 0
-    assert result.stdout.count('"id": "n1.1"') == 2
+    assert [json.loads(line)["size"] for line in result.stdout.splitlines()] == [1, 1]
 
 
-def test_one_entry_that_cannot_be_read_does_not_hide_its_neighbours(store: FakeStore) -> None:
+def test_one_entry_that_cannot_be_read_does_not_hide_its_neighbours(store: ScriptedNode) -> None:
     """A link to itself is one. A file that vanishes while the folder is copied is another."""
     make(**{f"dir__{number}": "x" for number in range(9)})
     Path("dir/loop").symlink_to("loop")
@@ -301,59 +305,61 @@ def test_one_entry_that_cannot_be_read_does_not_hide_its_neighbours(store: FakeS
     assert "1 file could not be copied. Copied: 9 files" in result.output
 
 
-def test_links_to_folders_do_not_end_a_copy(store: FakeStore) -> None:
+def test_links_to_folders_do_not_end_a_copy(store: ScriptedNode) -> None:
     make(dir__z="x", other__a="y")
     for number in range(FAILURES_MAX + 1):
         Path(f"dir/link{number}").symlink_to("../other")
     result = run_command("cp", "-r", "./dir", "photos/", url=store.url)
     assert result.exit_code == 1
-    assert store.files["photos"] == {"dir/z": b"x"}
+    assert store.files() == {"dir/z": b"x"}
 
 
-def test_sources_with_the_same_name_do_not_overwrite_each_other(store: FakeStore) -> None:
+def test_sources_with_the_same_name_do_not_overwrite_each_other(store: ScriptedNode) -> None:
     make(one__x="1", two__x="2")
     result = run_command("cp", "./one/x", "./two/x", "photos/", url=store.url)
     assert result.exit_code == 2
     assert "Several sources are called x" in result.output
-    assert store.files["photos"] == {}
+    assert store.files() == {}
 
 
 @pytest.mark.parametrize("option", [(), ("-r",)])
 def test_a_local_file_that_does_not_exist_is_named(
-    store: FakeStore, option: tuple[str, ...]
+    store: ScriptedNode, option: tuple[str, ...]
 ) -> None:
     result = run_command("cp", *option, "cta.jpg", "photos/", url=store.url)
     assert (result.exit_code, result.stderr) == (3, "There is no cta.jpg on this machine.\n")
 
 
-def test_a_folder_that_does_not_exist_cannot_be_copied(store: FakeStore) -> None:
+def test_a_folder_that_does_not_exist_cannot_be_copied(store: ScriptedNode) -> None:
     """A script with a typing error would take the copy for done."""
-    store.files["photos"]["dir/a"] = b"1"
+    store.fill({"dir/a": b"1"})
     assert run_command("cp", "-r", "photos/dri/", "./back", url=store.url).exit_code == 3
 
 
-def test_a_file_that_is_called_like_a_folder_is_not_left_out_in_silence(store: FakeStore) -> None:
-    store.files["photos"] = {"dir": b"0", "dir/a": b"1"}
+def test_a_file_that_is_called_like_a_folder_is_not_left_out_in_silence(
+    store: ScriptedNode,
+) -> None:
+    store.fill({"dir": b"0", "dir/a": b"1"})
     result = run_command("cp", "-r", "photos/dir", "./back", url=store.url)
     assert result.exit_code == 1
     assert "photos/dir: A folder has the same name" in result.output
     assert Path("back/a").read_text() == "1"
     assert run_command("rm", "-r", "--yes", "photos/dir", url=store.url).exit_code == 0
-    assert store.files["photos"] == {}
+    assert store.files() == {}
 
 
 @pytest.mark.parametrize("target", ["out/", "out/copy"])
 def test_a_local_folder_that_looks_like_a_bucket_is_explained(
-    store: FakeStore, target: str
+    store: ScriptedNode, target: str
 ) -> None:
     make(out__a="1")
-    store.files["photos"] = {"x": b"1"}
+    store.fill({"x": b"1"})
     result = run_command("cp", "photos/x", target, url=store.url)
     assert result.exit_code == 3
     assert "The folder on this machine is ./out." in result.stderr
 
 
-def test_the_standard_input_needs_a_name(store: FakeStore) -> None:
+def test_the_standard_input_needs_a_name(store: ScriptedNode) -> None:
     """Otherwise the copy would be called `-`, and nobody would look for it there."""
     result = run_command("cp", "-", "photos/", url=store.url, input=b"1")
     assert result.exit_code == 2

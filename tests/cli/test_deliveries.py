@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import msgspec
 
-from tests.support.fake_store import NOW, FakeStore, Reply, run_command
 from tests.support.made_up_cluster import made_up_deliveries
+from tests.support.scripted_node import NOW, Reply, ScriptedNode, run_command
 
 
-def status_lines(store: FakeStore, deliveries, *options: str) -> list[str]:
+def status_lines(store: ScriptedNode, deliveries, *options: str) -> list[str]:
     told = {"deliveries": msgspec.to_builtins(deliveries)}
     store.prepare("GET /v1/deliveries", Reply(200, told))
     return run_command("status", *options, url=store.url).stdout.splitlines()[3:]
 
 
-def test_status_lists_deliveries_and_says_what_fails(store: FakeStore) -> None:
+def test_status_lists_deliveries_and_says_what_fails(store: ScriptedNode) -> None:
     assert status_lines(store, made_up_deliveries(NOW, "a\x1b[2J")) == [
         r"BUCKET   GOES TO           STATE            WAITING  BEHIND   SENT",
         r"photos   webhook a\x1b[2J  fails for 3 min   1,000+   3 min      0",
@@ -27,7 +27,7 @@ def test_status_lists_deliveries_and_says_what_fails(store: FakeStore) -> None:
     ]
 
 
-def test_of_many_deliveries_those_that_fail_are_listed(store: FakeStore) -> None:
+def test_of_many_deliveries_those_that_fail_are_listed(store: ScriptedNode) -> None:
     current, _, failing, *_ = made_up_deliveries(NOW)
     lines = status_lines(store, [current] * 30 + [failing])
     assert (lines[1].split()[:2], len(lines)) == (["photos", "webhook"], 13)

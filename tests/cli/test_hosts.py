@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from tests.support.fake_store import FakeStore, member, run_command
+from tests.support.scripted_node import ScriptedNode, member, run_command
 
 
-def add_host(store: FakeStore, **second) -> None:
+def add_host(store: ScriptedNode, **second) -> None:
     processes = [member("n2", objects=10), member("n2/2", objects=20, **second)]
     store.members.append(member("n2", objects=30, processes=processes))
 
 
-def rows(store: FakeStore, *options: str) -> list[str]:
+def rows(store: ScriptedNode, *options: str) -> list[str]:
     lines = run_command("status", *options, url=store.url).stdout.splitlines()
     return [" ".join(line.split()) for line in lines[1:]]
 
 
-def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: FakeStore) -> None:
+def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
     head = "NODE ZONE STATE DISK COPIES KEEPS VERSION PROCESSES"
     host = "n2 z1 1 of 2 processes away – 30 – – 2"
@@ -23,27 +23,27 @@ def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: FakeS
     assert rows(store, "--processes")[2:] == [host, "n2 well – 10 – –", "n2/2 away – 20 – –"]
 
 
-def test_wait_waits_for_every_process(store: FakeStore) -> None:
+def test_wait_waits_for_every_process(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
     result = run_command("wait", "--timeout", "3", url=store.url)
     assert result.exit_code == 1
     assert "The process n2/2 is away." in result.stderr
 
 
-def test_wait_waits_for_a_process_whose_join_has_not_begun(store: FakeStore) -> None:
+def test_wait_waits_for_a_process_whose_join_has_not_begun(store: ScriptedNode) -> None:
     add_host(store, role="joining")
     result = run_command("wait", "--timeout", "3", url=store.url)
     assert (result.exit_code, "n2/2 joins." in result.stderr) == (1, True)
 
 
-def test_a_process_cannot_be_taken_out_alone(store: FakeStore) -> None:
+def test_a_process_cannot_be_taken_out_alone(store: ScriptedNode) -> None:
     add_host(store)
     result = run_command("ring", "remove", "n2/2", "--yes", url=store.url)
     assert (result.exit_code, store.requests("POST")) == (2, [])
     assert "lower node.processes on n2" in result.stderr
 
 
-def test_a_replacement_gets_as_many_processes(store: FakeStore) -> None:
+def test_a_replacement_gets_as_many_processes(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
     store.members[1]["liveness"] = "dead"
     told = run_command("ring", "replace", "n2", url=store.url).stdout
@@ -51,6 +51,6 @@ def test_a_replacement_gets_as_many_processes(store: FakeStore) -> None:
     assert "weight: 1.0, processes: 2}" in told
 
 
-def test_a_change_of_the_number_of_processes_is_told(store: FakeStore) -> None:
+def test_a_change_of_the_number_of_processes_is_told(store: ScriptedNode) -> None:
     store.cluster["change"] = {"joining": [], "leaving": [], "regrouping": ["n1"]}
     assert rows(store)[-1] == "n1 gets another number of processes."

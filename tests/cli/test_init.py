@@ -12,7 +12,7 @@ import pytest
 from dynamo.cli.setup import address, expand, start
 from dynamo.config import Address, load, seed_inquiry
 from dynamo.config.first_start import with_secret
-from tests.support.fake_store import run_command
+from tests.support.scripted_node import run_command
 
 SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
 

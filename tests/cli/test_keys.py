@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dynamo.client.login import Login, login_file, present_login, read_login, store_login
-from tests.support.fake_store import FakeStore, Reply, problem, run_command
+from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
 KEY, TOKEN = "DKAAAAAAAAAAAAAAAAAAAA.secret", "the token of the operators"
 MADE = {"id": "DK1", "secret": "s3cret", "name": "backup"}
@@ -21,11 +21,11 @@ def key(name: str, key_id: str, **changes: Any) -> dict[str, Any]:
     return {**told, "create_buckets": False, **changes}
 
 
-def bodies(store: FakeStore, method: str, start: str) -> list[tuple[str, Any]]:
+def bodies(store: ScriptedNode, method: str, start: str) -> list[tuple[str, Any]]:
     return [(seen.path, json.loads(seen.body)) for seen in store.requests(method, start)]
 
 
-def test_a_key_is_made_with_its_rights_and_printed_once(store: FakeStore) -> None:
+def test_a_key_is_made_with_its_rights_and_printed_once(store: ScriptedNode) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
     store.prepare("PUT /v1/buckets/photos/keys/DK1", Reply(200, {}))
     rights = ("--read", "photos", "--write", "photos/2027/", "--expires", "90d")
@@ -39,12 +39,12 @@ def test_a_key_is_made_with_its_rights_and_printed_once(store: FakeStore) -> Non
     ]
 
 
-def test_no_key_is_made_for_a_bucket_that_does_not_exist(store: FakeStore) -> None:
+def test_no_key_is_made_for_a_bucket_that_does_not_exist(store: ScriptedNode) -> None:
     result = run_command("key", "make", "backup", "--read", "nix", url=store.url)
     assert (result.exit_code, store.requests("POST")) == (3, [])
 
 
-def test_a_key_without_rights_is_no_surprise(store: FakeStore) -> None:
+def test_a_key_without_rights_is_no_surprise(store: ScriptedNode) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
     advice = "dynamo key allow DK1 --write BUCKET\n"
     assert run_command("key", "make", "backup", url=store.url).stderr.endswith(advice)
@@ -54,7 +54,7 @@ def test_a_key_without_rights_is_no_surprise(store: FakeStore) -> None:
 
 
 def test_a_key_does_not_seem_to_protect_an_open_cluster(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.prepare("POST /v1/keys", Reply(201, MADE))
     warning = "The cluster also serves clients without a key."
@@ -63,7 +63,7 @@ def test_a_key_does_not_seem_to_protect_an_open_cluster(
     assert warning not in run_command("key", "make", "backup", url=store.url).stderr
 
 
-def test_a_key_is_found_by_its_name_and_revoked(store: FakeStore) -> None:
+def test_a_key_is_found_by_its_name_and_revoked(store: ScriptedNode) -> None:
     keys = [key("backup", "DK1"), key("web", "DK2"), key("web", "DK3")]
     store.prepare("GET /v1/keys", Reply(200, {"keys": keys}))
     told = {"id": "DK1", "known_to": ["n1", "n2"], "unknown_to": ["n3"]}
@@ -77,7 +77,7 @@ def test_a_key_is_found_by_its_name_and_revoked(store: FakeStore) -> None:
     assert run_command("key", "rm", "nix", "--yes", url=store.url).exit_code == 3
 
 
-def test_keys_are_listed_with_their_rights(store: FakeStore) -> None:
+def test_keys_are_listed_with_their_rights(store: ScriptedNode) -> None:
     rights = [
         {"bucket": "photos", "right": "owner", "prefix": None},
         {"bucket": "logs", "right": "write", "prefix": "web/"},
@@ -89,10 +89,10 @@ def test_keys_are_listed_with_their_rights(store: FakeStore) -> None:
     assert lines[2].split() == ["old", "DK3", "never", "none"]
 
 
-def test_a_link_is_printed_alone_on_stdout(store: FakeStore) -> None:
+def test_a_link_is_printed_alone_on_stdout(store: ScriptedNode) -> None:
     told = {"url": "http://n/x?sig", "method": "GET", "until": "2027-01-15T09:00:00Z"}
     store.prepare("POST /v1/links", Reply(200, told))
-    store.files["photos"]["cat.jpg"] = b""
+    store.fill({"cat.jpg": b""})
     result = run_command("link", "photos/cat.jpg", "--for", "1h", url=store.url)
     assert (result.stdout, result.stderr) == ("http://n/x?sig\n", "It works until today 09:00.\n")
     wanted = {"bucket": "photos", "key": "cat.jpg", "method": "GET", "seconds": 3600}
@@ -101,7 +101,9 @@ def test_a_link_is_printed_alone_on_stdout(store: FakeStore) -> None:
 
 
 @pytest.mark.parametrize("place", ["photos/cta.jpg", "nix/cat.jpg"])
-def test_a_link_to_a_file_that_does_not_exist_has_a_warning(store: FakeStore, place: str) -> None:
+def test_a_link_to_a_file_that_does_not_exist_has_a_warning(
+    store: ScriptedNode, place: str
+) -> None:
     told = {"url": "http://n/x?sig", "method": "GET", "until": None}
     store.prepare("POST /v1/links", Reply(200, told))
     result = run_command("link", place, url=store.url)
@@ -111,7 +113,7 @@ def test_a_link_to_a_file_that_does_not_exist_has_a_warning(store: FakeStore, pl
 
 
 def test_each_request_carries_the_credential_that_fits(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_KEY", KEY)
     monkeypatch.setenv("DYNAMO_ADMIN_TOKEN", TOKEN)
@@ -124,7 +126,7 @@ def test_each_request_carries_the_credential_that_fits(
 
 
 def test_a_request_that_the_key_may_not_make_is_tried_with_the_token(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_KEY", KEY)
     monkeypatch.setenv("DYNAMO_ADMIN_TOKEN", TOKEN)
@@ -135,7 +137,7 @@ def test_a_request_that_the_key_may_not_make_is_tried_with_the_token(
     assert used == [f"Bearer {KEY}", f"Bearer {TOKEN}"]
 
 
-def test_whoever_has_not_logged_in_is_told_how(store: FakeStore) -> None:
+def test_whoever_has_not_logged_in_is_told_how(store: ScriptedNode) -> None:
     refusal = problem(403, "no_credentials", "Without the admin token nobody may do this.")
     store.prepare("GET /v1/keys", refusal)
     result = run_command("key", "ls", url=store.url)
@@ -146,7 +148,7 @@ def test_whoever_has_not_logged_in_is_told_how(store: FakeStore) -> None:
 
 
 def test_a_login_is_checked_stored_for_this_user_alone_and_used(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_KEY", KEY)
     assert run_command("login", store.url).exit_code == 0

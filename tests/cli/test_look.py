@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.fake_store import FakeStore, FakeTime, Reply, member, problem, run_command
+from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, member, problem, run_command
 
 AWAY = {
     "code": "node_away",
@@ -23,7 +23,7 @@ BAD = {**SHORT, "code": "disk_full", "severity": "bad", "says": "The disk of n1 
 NOTE = {**SHORT, "code": "joining", "severity": "note", "says": "n4 is joining."}
 
 
-def make_trouble(store: FakeStore) -> None:
+def make_trouble(store: ScriptedNode) -> None:
     """Let n3 be away. n1 runs a new release, n2 an old one."""
     store.members[0] |= {"version": "0.2.0", "disk": {"size": 1000, "free": 700}, "hints": 412}
     store.members += [member("n2"), member("n3", liveness="dead", zone="z3")]
@@ -37,13 +37,13 @@ def make_trouble(store: FakeStore) -> None:
     "verb", [["status"], ["status", "--json"], ["doctor"], ["doctor", "--json"]]
 )
 def test_the_exit_status_says_how_bad_it_is(
-    store: FakeStore, verb: list[str], problems: list[Any], status: int
+    store: ScriptedNode, verb: list[str], problems: list[Any], status: int
 ) -> None:
     store.problems = problems
     assert run_command(*verb, url=store.url).exit_code == status
 
 
-def test_status_shows_who_is_away_and_what_to_do(store: FakeStore) -> None:
+def test_status_shows_who_is_away_and_what_to_do(store: ScriptedNode) -> None:
     make_trouble(store)
     assert run_command("status", url=store.url).stdout == (
         "demo: n3 is away. Nothing is refused, nothing is lost.\n"
@@ -58,14 +58,14 @@ def test_status_shows_who_is_away_and_what_to_do(store: FakeStore) -> None:
     )
 
 
-def test_status_shows_what_an_older_node_does_not_tell_as_a_dash(store: FakeStore) -> None:
+def test_status_shows_what_an_older_node_does_not_tell_as_a_dash(store: ScriptedNode) -> None:
     make_trouble(store)
     lines = run_command("status", "--all", url=store.url).stdout.splitlines()
     assert lines[2].split() == ["n1", "z1", "well", "30", "%", "8,160", "412", "0.2.0"]
     assert lines[3].split() == ["n2", "z1", "well", "–", "8,160", "–", "–"]
 
 
-def test_members_are_asked_for_their_own_problems(store: FakeStore) -> None:
+def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
     """A node does not know the disks of others."""
     store.members.append(member("n2", api=store.members[0]["api"]))
     own = {**BAD, "about": "n2", "says": "The disk of n2 is full."}
@@ -92,7 +92,7 @@ def test_members_are_asked_for_their_own_problems(store: FakeStore) -> None:
         (["ring", "plan", "--join", "n4"], "/v1/ring/plan"),
     ],
 )
-def test_json_is_the_answer_unchanged(store: FakeStore, args: list[str], path: str) -> None:
+def test_json_is_the_answer_unchanged(store: ScriptedNode, args: list[str], path: str) -> None:
     told = b'{ "problems": [],"cluster":"demo","node" :"n1","members": [], "objects": [],'
     told += b'"prefixes": [], "replicas": [{"versions": [1]}], "new": "\xc3\xa4", "x": 1.50 }'
     store.prepare(f"GET {path}", Reply(200, told))
@@ -100,8 +100,8 @@ def test_json_is_the_answer_unchanged(store: FakeStore, args: list[str], path: s
     assert (result.exit_code, result.stdout_bytes) == (0, told + b"\n")
 
 
-def test_control_characters_do_not_reach_the_terminal(store: FakeStore) -> None:
-    store.files["photos"] = {"\x1b[2J": b"", "a\nb": b"", "\u202egpj.exe": b""}
+def test_control_characters_do_not_reach_the_terminal(store: ScriptedNode) -> None:
+    store.fill({"\x1b[2J": b"", "a\nb": b"", "\u202egpj.exe": b""})
     output = run_command("ls", "photos/", url=store.url).stdout
     assert "\x1b" not in output
     assert "\u202e" not in output
@@ -114,7 +114,7 @@ def replica(name: str, **changes: Any) -> dict[str, Any]:
     return {**told, "hint_for": [], **changes}
 
 
-def test_where_shows_each_copy(store: FakeStore) -> None:
+def test_where_shows_each_copy(store: ScriptedNode) -> None:
     old = {**replica("n4")["versions"][0], "modified": "2027-01-14T07:37:00Z"}
     replicas = [
         replica("n1"),
@@ -136,14 +136,14 @@ def test_where_shows_each_copy(store: FakeStore) -> None:
 @pytest.mark.parametrize(
     ("context", "text"), [({}, "There is no photos/cat."), ({"n1": 2}, "photos/cat was deleted.")]
 )
-def test_where_knows_deleted_files(store: FakeStore, context: dict[str, int], text: str) -> None:
+def test_where_knows_deleted_files(store: ScriptedNode, context: dict[str, int], text: str) -> None:
     told = {"preference": ["n1"], "replicas": [replica("n1", versions=[], context=context)]}
     store.prepare("GET /v1/ring/photos/cat", Reply(200, told))
     result = run_command("where", "photos/cat", url=store.url)
     assert (result.exit_code, result.stderr) == (3, text + "\n")
 
 
-def test_wait_ends_when_nothing_is_left_to_do(store: FakeStore) -> None:
+def test_wait_ends_when_nothing_is_left_to_do(store: ScriptedNode) -> None:
     def cluster(change: Any = None, **n2: Any) -> Reply:
         members = [store.members[0], member("n2", api=store.members[0]["api"], **n2)]
         return Reply(200, {**store.cluster, "members": members, "change": change})
@@ -165,7 +165,7 @@ def test_wait_ends_when_nothing_is_left_to_do(store: FakeStore) -> None:
     assert result.stderr == "n2 is away.\nAll nodes are well.\n"
 
 
-def test_wait_does_not_wait_for_hints_that_are_newer_than_itself(store: FakeStore) -> None:
+def test_wait_does_not_wait_for_hints_that_are_newer_than_itself(store: ScriptedNode) -> None:
     """In a busy cluster, some node always has hints because an answer was late."""
 
     def cluster(*hints: int) -> Reply:
@@ -181,7 +181,7 @@ def test_wait_does_not_wait_for_hints_that_are_newer_than_itself(store: FakeStor
     assert (result.exit_code, len(time.slept)) == (0, 3)
 
 
-def test_wait_says_what_is_missing_when_it_gives_up(store: FakeStore) -> None:
+def test_wait_says_what_is_missing_when_it_gives_up(store: ScriptedNode) -> None:
     store.members += [
         member("n2", liveness="dead"),
         member("n3", hints=96),
@@ -195,13 +195,13 @@ def test_wait_says_what_is_missing_when_it_gives_up(store: FakeStore) -> None:
     assert sum(time.slept) == 60
 
 
-def test_wait_notices_a_killed_node_before_the_others_do(store: FakeStore) -> None:
+def test_wait_notices_a_killed_node_before_the_others_do(store: ScriptedNode) -> None:
     store.members.append(member("n2", api="127.0.0.1:1"))
     result = run_command("wait", "--timeout", "1", url=store.url)
     assert (result.exit_code, "n2 is not ready. It does not run." in result.stderr) == (1, True)
 
 
-def test_wait_ends_at_once_if_the_user_may_not_see_the_members(store: FakeStore) -> None:
+def test_wait_ends_at_once_if_the_user_may_not_see_the_members(store: ScriptedNode) -> None:
     store.prepare("GET /v1/cluster", problem(403, "no_credentials", "Nobody may do this."))
     result = run_command("wait", url=store.url)
     assert result.exit_code == 4
@@ -224,7 +224,7 @@ def event(number: int) -> dict[str, Any]:
     }
 
 
-def test_watch_prints_each_event_once_and_goes_on(store: FakeStore) -> None:
+def test_watch_prints_each_event_once_and_goes_on(store: ScriptedNode) -> None:
     def stream(*numbers: int) -> Reply:
         lines = [b"event: hello\ndata: {}\n\n:\n\n"]
         for number in numbers:
@@ -243,7 +243,7 @@ def test_watch_prints_each_event_once_and_goes_on(store: FakeStore) -> None:
     assert result.stdout == "".join(f"today 07:00:0{n}  {n}!\n" for n in (1, 2, 3, 4, 5))
 
 
-def test_watch_asks_for_the_events_that_a_stream_leaves_out(store: FakeStore) -> None:
+def test_watch_asks_for_the_events_that_a_stream_leaves_out(store: ScriptedNode) -> None:
     """A node does that just when a member is gone, so the end of a removal would be missing."""
     pasts = [Reply(200, {"events": [event(n) for n in numbers]}) for numbers in ((1,), (2, 1))]
     stream = Reply(200, b"event: reset\ndata: {}\n\n")
@@ -251,7 +251,7 @@ def test_watch_asks_for_the_events_that_a_stream_leaves_out(store: FakeStore) ->
     assert run_command("watch", url=store.url).stdout == "today 07:00:01  1!\ntoday 07:00:02  2!\n"
 
 
-def test_watch_needs_a_node_with_events(store: FakeStore) -> None:
+def test_watch_needs_a_node_with_events(store: ScriptedNode) -> None:
     store.prepare("GET /v1/events", problem(404, "no_such_route", "There is nothing here."))
     result = run_command("watch", url=store.url)
     assert (result.exit_code, result.stderr) == (
@@ -260,7 +260,7 @@ def test_watch_needs_a_node_with_events(store: FakeStore) -> None:
     )
 
 
-def test_the_doctor_compares_clocks(store: FakeStore) -> None:
+def test_the_doctor_compares_clocks(store: ScriptedNode) -> None:
     time = FakeTime()
     assert "ok    The clock agrees with n1." in run_command("doctor", url=store.url).stdout
     time.slept.append(7.0)
@@ -276,12 +276,12 @@ def test_the_doctor_also_works_without_a_node() -> None:
     assert "This machine" not in result.stdout, "nothing was found out about it"
 
 
-def test_a_folder_that_does_not_exist_is_an_error_in_json_too(store: FakeStore) -> None:
+def test_a_folder_that_does_not_exist_is_an_error_in_json_too(store: ScriptedNode) -> None:
     result = run_command("ls", "--json", "photos/nosuch", url=store.url)
     assert result.exit_code == 3
 
 
-def test_ls_marks_files_that_cannot_be_read(store: FakeStore) -> None:
+def test_ls_marks_files_that_cannot_be_read(store: ScriptedNode) -> None:
     lost = {"key": "cat.jpg", "size": 0, "etag": "", "modified": "1970-01-01T00:00:00.000Z"}
     told = {"objects": [{**lost, "unreadable": True}], "prefixes": [], "next": None}
     store.prepare("GET /v1/buckets/photos/objects", Reply(200, told))
@@ -290,7 +290,7 @@ def test_ls_marks_files_that_cannot_be_read(store: FakeStore) -> None:
 
 
 def test_a_node_of_the_first_release_is_shown_although_it_tells_no_problems(
-    store: FakeStore,
+    store: ScriptedNode,
 ) -> None:
     store.prepare("GET /v1/problems", problem(404, "no_such_route", "Nothing is served."))
     assert run_command("status", url=store.url).stdout.startswith("demo: All is well.\nNODE")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.cli.verbs.unit import _quoted
-from tests.support.fake_store import FakeStore, run_command
+from tests.support.scripted_node import ScriptedNode, run_command
 
 LIGHT = """
 import sys
@@ -55,7 +55,7 @@ def test_there_is_a_script_for_each_shell(shell: str) -> None:
     assert ("compopt -o nospace" in result.stdout) == (shell == "bash")
 
 
-def complete(store: FakeStore, words: str) -> list[str]:
+def complete(store: ScriptedNode, words: str) -> list[str]:
     """Return what a shell gets to complete the last word."""
     env = {
         **os.environ,
@@ -69,9 +69,9 @@ def complete(store: FakeStore, words: str) -> list[str]:
     return [line.removeprefix("plain,") for line in told.splitlines() if line]
 
 
-def test_names_from_the_cluster_complete_a_line(store: FakeStore) -> None:
-    store.files["music"] = {}
-    store.files["photos"] = {"2026/cat": b"", "2027": b"", "2026/$(reboot)": b"", "2026/a b": b""}
+def test_names_from_the_cluster_complete_a_line(store: ScriptedNode) -> None:
+    store.fill({}, "music")
+    store.fill({"2026/cat": b"", "2027": b"", "2026/$(reboot)": b"", "2026/a b": b""})
     assert complete(store, "dynamo where ph") == ["photos/"]
     assert complete(store, "dynamo where photos/20") == ["photos/2027", "photos/2026/"]
     # A shell would run the command in the name of a file.
@@ -80,13 +80,13 @@ def test_names_from_the_cluster_complete_a_line(store: FakeStore) -> None:
     assert complete(store, "dynamo ring leave x") == []
 
 
-def test_files_on_this_machine_complete_a_copy(store: FakeStore) -> None:
+def test_files_on_this_machine_complete_a_copy(store: ScriptedNode) -> None:
     """The shell itself looks for them."""
     assert complete(store, "dynamo cp ph") == ["file,ph", "photos/"]
     assert complete(store, "dynamo cp ./ph") == ["file,./ph"]
 
 
-def test_the_doctor_checks_a_configuration(store: FakeStore) -> None:
+def test_the_doctor_checks_a_configuration(store: ScriptedNode) -> None:
     conf, port = Path("node.yaml"), store.url.rpartition(":")[2]
     conf.write_text(
         f"listen: {{api: '127.0.0.1:{port}', cluster: '127.0.0.1:1'}}\nnode: {{name: n1}}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.fake_store import FakeStore, Reply, run_command
+from tests.support.scripted_node import Reply, ScriptedNode, run_command
 
 PATH = "/v1/buckets/docs/mirrors/m"
 MIRROR = {
@@ -26,7 +26,7 @@ def differing(key, difference, risk=None):
 
 
 @pytest.fixture
-def mirrored(store: FakeStore) -> FakeStore:
+def mirrored(store: ScriptedNode) -> ScriptedNode:
     found = [
         differing("a", "newer", "foreign"),
         differing("b", "extra", "lost"),

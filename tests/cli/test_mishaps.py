@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.cli.verbs import rm
 from dynamo.client.login import Login, login_file, store_login
-from tests.support.fake_store import Reply, run_command
+from tests.support.scripted_node import Reply, run_command
 
 
 def run_process(store, *args, **env):
@@ -22,7 +22,7 @@ def run_process(store, *args, **env):
 
 
 def test_a_terminal_without_a_character_gets_a_placeholder(store):
-    store.files["b"] = {"é😀": b"x"}
+    store.fill({"é😀": b"x"}, "b")
     assert b"\xe9\\U0001f600\n" in run_process(store, "ls", "b", PYTHONIOENCODING="latin-1").stdout
     assert b" - " in run_process(store, "status", PYTHONIOENCODING="latin-1").stdout
 
@@ -72,16 +72,16 @@ def test_a_login_keeps_the_key_that_it_replaces(store, monkeypatch):
 
 
 def test_rm_deletes_only_the_files_that_it_has_asked_about(store, monkeypatch):
-    files = store.files["b"] = {"old/a": b"x"}
-    monkeypatch.setattr(rm, "confirm", lambda *_: files.update({"old/new": b"x"}))
+    store.fill({"old/a": b"x"}, "b")
+    monkeypatch.setattr(rm, "confirm", lambda *_: store.fill({"old/new": b"x"}, "b"))
     run_command("rm", "-r", "b/old/", url=store.url)
-    assert list(files) == ["old/new"]
+    assert list(store.files("b")) == ["old/new"]
 
 
 def test_rm_deletes_nothing_before_all_questions_are_answered(store):
-    files = store.files["b"] = {"file": b"x", "folder/a": b"x"}
+    store.fill({"file": b"x", "folder/a": b"x"}, "b")
     assert run_command("rm", "-r", "b/file", "b/folder/", url=store.url).exit_code == 2
-    assert len(files) == 2
+    assert len(store.files("b")) == 2
 
 
 def test_where_does_not_deny_a_file_whose_node_is_away(store):

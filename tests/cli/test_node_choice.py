@@ -19,28 +19,28 @@ from dynamo.client.known_members import (
 )
 from dynamo.client.node_client import TRIES_MAX, WAITS_S_MAX
 from dynamo.client.node_list import NodeList, node_url
-from tests.support.fake_store import (
-    FakeStore,
+from tests.support.scripted_node import (
     FakeTime,
     Reply,
-    fake_store,
+    ScriptedNode,
     member,
     problem,
     run_command,
+    scripted_node,
 )
 
 PLAN = "GET /v1/ring/plan"
 
 
 @pytest.fixture
-def other() -> Iterator[FakeStore]:
+def other() -> Iterator[ScriptedNode]:
     """Return a second node of the cluster."""
-    with fake_store() as running:
+    with scripted_node() as running:
         running.cluster["node"] = "n2"
         yield running
 
 
-def introduce(*stores: FakeStore) -> None:
+def introduce(*stores: ScriptedNode) -> None:
     """Make all stores members of one cluster."""
     members = [
         member(f"n{number}", api=store.url.removeprefix("http://"))
@@ -72,7 +72,7 @@ def test_other_texts_are_wrong_use(text: str) -> None:
 
 
 def test_the_option_comes_before_the_environment(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DYNAMO_NODE", "127.0.0.1:1")
     assert run_command("ls").exit_code == 1
@@ -82,8 +82,8 @@ def test_the_option_comes_before_the_environment(
     assert run_command("ls").exit_code == 0
 
 
-def test_a_remembered_member_is_asked_when_the_node_is_down(other: FakeStore) -> None:
-    with fake_store() as first:
+def test_a_remembered_member_is_asked_when_the_node_is_down(other: ScriptedNode) -> None:
+    with scripted_node() as first:
         introduce(first, other)
         assert run_command("status", url=first.url).exit_code == 0
     result = run_command("ls", "photos/", url=first.url)
@@ -91,20 +91,20 @@ def test_a_remembered_member_is_asked_when_the_node_is_down(other: FakeStore) ->
     assert "does not answer. Asking" in result.stderr
     assert other.requests("GET", "/v1/buckets/photos/objects")
     # It also knows the cluster under the names of the other members.
-    with fake_store() as third:
+    with scripted_node() as third:
         introduce(other, third)
         run_command("status", url=other.url)
     assert run_command("ls", url=third.url).exit_code == 0
 
 
 def test_a_key_is_enough_to_find_another_node(
-    store: FakeStore, monkeypatch: pytest.MonkeyPatch
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both nodes ask for keys, so they tell strangers no names."""
     monkeypatch.setenv("DYNAMO_KEY", "DKA.secret")
     closed = Reply(200, {"service": "dynamo"})
     store.prepare("GET /", closed)
-    with fake_store() as first:
+    with scripted_node() as first:
         addresses = [each.url.removeprefix("http://") for each in (first, store)]
         first.prepare("GET /", closed)
         first.prepare("GET /v1/access", Reply(200, {"cluster": "demo", "nodes": addresses}))
@@ -114,8 +114,8 @@ def test_a_key_is_enough_to_find_another_node(
     assert (result.exit_code, "Asking" in result.stderr) == (0, True)
 
 
-def test_a_remembered_address_of_another_cluster_is_not_used(other: FakeStore) -> None:
-    with fake_store() as first:
+def test_a_remembered_address_of_another_cluster_is_not_used(other: ScriptedNode) -> None:
+    with scripted_node() as first:
         introduce(first, other)
         run_command("status", url=first.url)
     other.cluster["cluster"] = "production"
@@ -124,7 +124,9 @@ def test_a_remembered_address_of_another_cluster_is_not_used(other: FakeStore) -
     assert not other.requests("DELETE")
 
 
-def test_the_members_behind_a_tunnel_are_not_remembered(store: FakeStore, tmp_path: Path) -> None:
+def test_the_members_behind_a_tunnel_are_not_remembered(
+    store: ScriptedNode, tmp_path: Path
+) -> None:
     """Otherwise a command for this machine would reach them when the tunnel is closed."""
     store.members = [member("n1", api="192.0.2.1:8001"), member("n2", api="192.0.2.2:8001")]
     nodes = NodeList(store.url, KnownMembers(str(tmp_path / "file")))
@@ -170,7 +172,7 @@ def test_the_command_proposes_no_new_node_if_one_was_used_here() -> None:
     assert "dynamo init" not in result.stderr
 
 
-def test_a_busy_node_is_asked_again_after_the_time_it_names(store: FakeStore) -> None:
+def test_a_busy_node_is_asked_again_after_the_time_it_names(store: ScriptedNode) -> None:
     busy = problem(503, "overloaded", "This node is overloaded.", **{"Retry-After": "7"})
     store.prepare("GET /v1/buckets", busy, busy, Reply(200, {"buckets": []}))
     time = FakeTime()
@@ -178,7 +180,7 @@ def test_a_busy_node_is_asked_again_after_the_time_it_names(store: FakeStore) ->
     assert time.slept == [7, 7]
 
 
-def test_the_command_gives_up_with_status_75(store: FakeStore) -> None:
+def test_the_command_gives_up_with_status_75(store: ScriptedNode) -> None:
     store.prepare("GET /v1/buckets", problem(503, "quorum_not_met", "Too few answered."))
     time = FakeTime()
     result = run_command("ls", url=store.url, time=time)
@@ -186,7 +188,7 @@ def test_the_command_gives_up_with_status_75(store: FakeStore) -> None:
     assert len(store.requests("GET", "/v1/buckets")) == TRIES_MAX
 
 
-def test_a_command_fails_at_once_if_retry_after_is_too_long(store: FakeStore) -> None:
+def test_a_command_fails_at_once_if_retry_after_is_too_long(store: ScriptedNode) -> None:
     wait = {"Retry-After": str(int(WAITS_S_MAX) + 1)}
     store.prepare("GET /v1/buckets", problem(503, "overloaded", "Later.", **wait))
     time = FakeTime()
@@ -194,7 +196,7 @@ def test_a_command_fails_at_once_if_retry_after_is_too_long(store: FakeStore) ->
     assert time.slept == []
 
 
-def test_a_node_that_is_not_ready_is_passed_over(store: FakeStore, other: FakeStore) -> None:
+def test_a_node_that_is_not_ready_is_passed_over(store: ScriptedNode, other: ScriptedNode) -> None:
     introduce(store, other)
     run_command("status", url=store.url)
     store.prepare("GET /v1/buckets", problem(503, "not_ready", "It has not joined."))
@@ -216,13 +218,13 @@ def test_a_node_that_is_not_ready_is_passed_over(store: FakeStore, other: FakeSt
         (507, "storage_full", 1),
     ],
 )
-def test_exit_statuses(store: FakeStore, status: int, code: str, exit_code: int) -> None:
+def test_exit_statuses(store: ScriptedNode, status: int, code: str, exit_code: int) -> None:
     store.prepare(PLAN, problem(status, code, "This is why."))
     result = run_command("ring", "plan", "--join", "n4", url=store.url)
     assert (result.exit_code, result.stdout, result.stderr) == (exit_code, "", "This is why.\n")
 
 
-def test_with_json_an_error_is_printed_unchanged(store: FakeStore) -> None:
+def test_with_json_an_error_is_printed_unchanged(store: ScriptedNode) -> None:
     """A script needs its `code`."""
     refused = problem(404, "no_such_member", "This is why.")
     store.prepare(PLAN, refused)
@@ -230,7 +232,7 @@ def test_with_json_an_error_is_printed_unchanged(store: FakeStore) -> None:
     assert (result.exit_code, result.stdout_bytes) == (3, refused.data() + b"\n")
 
 
-def test_a_change_that_may_have_begun_is_not_sent_twice(store: FakeStore) -> None:
+def test_a_change_that_may_have_begun_is_not_sent_twice(store: ScriptedNode) -> None:
     store.members.append(member("n3", liveness="dead"))
     made = {"moves": [], "bytes": 0, "seconds": 0, "lowest_copies": 2, "why_not": None}
     store.prepare(PLAN, Reply(200, made))
@@ -241,12 +243,12 @@ def test_a_change_that_may_have_begun_is_not_sent_twice(store: FakeStore) -> Non
     assert len(store.requests("POST")) == 1
 
 
-def test_a_proxy_may_close_the_connection_after_each_answer(store: FakeStore) -> None:
+def test_a_proxy_may_close_the_connection_after_each_answer(store: ScriptedNode) -> None:
     store.prepare("GET /", Reply(200, {"cluster": "demo"}, {"Connection": "close"}))
     assert run_command("status", url=store.url).exit_code == 0
 
 
-def test_the_address_for_other_nodes_is_recognized(store: FakeStore) -> None:
+def test_the_address_for_other_nodes_is_recognized(store: ScriptedNode) -> None:
     store.prepare("GET /v1/cluster", problem(404, "no_such_route", "Nothing is served here."))
     for verb in ("status", "ls"):
         result = run_command(verb, url=store.url)

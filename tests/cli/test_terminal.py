@@ -19,13 +19,13 @@ import click
 import pytest
 
 from dynamo.client.terminal import Bar
-from tests.support.fake_store import FakeStore, FakeTime, file_reply, member
 from tests.support.fork_server import heed_signals
 from tests.support.interrupts import interrupted_at
+from tests.support.scripted_node import FakeTime, ScriptedNode, file_reply, member
 
 
 def on_terminal(
-    store: FakeStore, *args: str, columns: int = 80, answer: str = "", **env: str
+    store: ScriptedNode, *args: str, columns: int = 80, answer: str = "", **env: str
 ) -> str:
     """Run the command on a terminal of its own, and return what the terminal shows."""
     main, other = pty.openpty()
@@ -47,7 +47,7 @@ def on_terminal(
     return shown.decode().replace("\r\n", "\n")
 
 
-def test_a_table_fits_the_terminal(store: FakeStore) -> None:
+def test_a_table_fits_the_terminal(store: ScriptedNode) -> None:
     store.members += [member("node-with-a-very-long-name", zone="a-zone-with-a-long-name")]
     shown = click.unstyle(on_terminal(store, "status", columns=50))
     rows = [line for line in shown.splitlines() if "8,160" in line or "COPIES" in line]
@@ -56,7 +56,7 @@ def test_a_table_fits_the_terminal(store: FakeStore) -> None:
     assert "…" in rows[2]
 
 
-def test_colours_can_be_switched_off(store: FakeStore) -> None:
+def test_colours_can_be_switched_off(store: ScriptedNode) -> None:
     trouble = {"code": "x", "severity": "bad", "about": "n1", "says": "Oh.", "means": "", "do": []}
     store.problems = [trouble]
     assert "\x1b[31mOh." in on_terminal(store, "status")
@@ -64,11 +64,13 @@ def test_colours_can_be_switched_off(store: FakeStore) -> None:
 
 
 @pytest.mark.parametrize(("answer", "left"), [("n\n", 1), ("\n", 1), ("y\n", 0)])
-def test_the_user_is_asked_before_much_is_deleted(store: FakeStore, answer: str, left: int) -> None:
-    store.files["photos"] = {"dir/a": b""}
+def test_the_user_is_asked_before_much_is_deleted(
+    store: ScriptedNode, answer: str, left: int
+) -> None:
+    store.fill({"dir/a": b""})
     shown = on_terminal(store, "rm", "-r", "photos/dir", answer=answer)
     assert "Delete 1 file in photos/dir/? [y/N]:" in shown
-    assert len(store.files["photos"]) == left
+    assert len(store.files()) == left
     assert ("Nothing was changed." in shown) == bool(left)
 
 
@@ -110,7 +112,7 @@ main()
     ("number", "status"), [(signal.SIGINT, -signal.SIGINT), (signal.SIGTERM, 128 + signal.SIGTERM)]
 )
 def test_an_interrupted_copy_leaves_nothing(
-    store: FakeStore, number: signal.Signals, status: int
+    store: ScriptedNode, number: signal.Signals, status: int
 ) -> None:
     Path("cat").write_bytes(b"old")
     stalls = Barrier(2, timeout=30)

@@ -11,7 +11,7 @@ import pytest_twisted
 from tests.browser.test_pages import CONTRAST, nameless, no_markup
 from tests.live.test_console_keys import SOON_S, TOKEN, ask, log_in, make_key, node
 from tests.support.browser import find_chromium
-from tests.support.fake_store import run_command
+from tests.support.scripted_node import run_command
 
 __all__ = ["node"]
 

@@ -1,6 +1,7 @@
-"""A small HTTP server that answers like a node, for tests of the command `dynamo`.
+"""A node on a real port for tests of the command `dynamo`, with answers that a test can script.
 
-It keeps files in memory. A test can prepare any answer, also a broken one, and see all requests.
+A real node in memory answers the requests for buckets and files. A test scripts what that node
+cannot show cheaply: other members, older releases, and broken answers. It sees all requests.
 """
 
 from __future__ import annotations
@@ -8,20 +9,22 @@ from __future__ import annotations
 import json
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Barrier, Thread
+from threading import Barrier, Lock, Thread
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import attrs
 from blake3 import blake3
 from click.testing import CliRunner, Result
 
 from dynamo.cli.root import root
-from dynamo.client.node_client import Timing
+from dynamo.client.node_client import Timing, quoted
 from dynamo.client.session import Session
+from tests.support.cluster import API_PORT
+from tests.support.s3 import S3Cluster
 
 NOW = 1_800_000_000.0
 """The wall clock of all tests: 15 January 2027, 08:00 UTC."""
@@ -72,21 +75,32 @@ def member(name: str, **changes: Any) -> dict[str, Any]:
     return {**told, "objects": 8160, "bytes": 5_400_000, "hints": 0, "refill": None, **changes}
 
 
-class FakeStore:
+class ScriptedNode:
     """The state of the server. `url` is its address."""
 
     def __init__(self, url: str) -> None:
         self.url = url
         self.seen: list[Seen] = []
-        self.files: dict[str, dict[str, bytes]] = {"photos": {}}
-        """Contents by key, by bucket."""
-
         self.prepared: dict[str, list[Reply]] = defaultdict(list)
         """Answers by method and path. The last one is repeated."""
 
         self.cluster = {"cluster": "demo", "node": "n1", "change": None}
         self.members = [member("n1", api=url.removeprefix("http://"))]
         self.problems: list[dict[str, Any]] = []
+        self._lock = Lock()
+        self._real: S3Cluster | None = None
+
+    def fill(self, files: dict[str, bytes], bucket: str = "photos") -> None:
+        """Store these contents by key. Make the bucket if it is not there."""
+        self._ask_real("PUT", f"/v1/buckets/{bucket}")
+        for key, data in files.items():
+            assert self._ask_real("PUT", _file_path(bucket, key), data).status < 300
+
+    def files(self, bucket: str = "photos") -> dict[str, bytes]:
+        """Return the contents of a bucket by key."""
+        listed = json.loads(self._ask_real("GET", f"/v1/buckets/{bucket}/objects").body)
+        keys = [entry["key"] for entry in listed["objects"]]
+        return {key: self._ask_real("GET", _file_path(bucket, key)).body for key in keys}
 
     def prepare(self, request: str, *replies: Reply) -> None:
         """Give these answers to a request such as `GET /v1/ring/plan`, instead of the usual one."""
@@ -99,82 +113,51 @@ class FakeStore:
         ]
 
     def answer(self, seen: Seen) -> Reply:
+        """Return the scripted answer to a request, or else that of the real node."""
         self.seen.append(seen)
         prepared = self.prepared.get(f"{seen.method} {seen.path}")
         if prepared:
             return prepared.pop(0) if len(prepared) > 1 else prepared[0]
-        parts = seen.path.split("/")
-        if parts[1:3] == ["v1", "buckets"] and len(parts) > 4:
-            return self._objects(seen, unquote(parts[3]), unquote("/".join(parts[5:])))
         fixed = {
             "/": {"service": "dynamo", "cluster": self.cluster["cluster"]},
             "/readyz": {"status": "ready"},
             "/healthz": {"node": self.cluster["node"]},
             "/v1/cluster": {**self.cluster, "members": self.members},
             "/v1/problems": {"problems": self.problems},
-            "/v1/buckets": {"buckets": [self._bucket(name) for name in self.files]},
         }
         if seen.path in fixed:
             return Reply(200, fixed[seen.path])
-        if parts[1:3] == ["v1", "buckets"] and unquote(parts[3]) in self.files:
-            return Reply(200, self._bucket(unquote(parts[3])))
-        return problem(404, "no_such_bucket", "There is no such thing.")
+        target = f"{seen.path}?{urlencode(seen.query, quote_via=quote)}".removesuffix("?")
+        return self._ask_real(seen.method, target, seen.body, _end_to_end(seen.headers))
 
-    def _bucket(self, name: str) -> dict[str, Any]:
-        told = {"name": name, "created": "2027-01-15T07:00:00Z", "n": None, "r": 2, "w": None}
-        return {**told, "conflicts": "siblings", "quorum": None}
-
-    def _objects(self, seen: Seen, bucket: str, key: str) -> Reply:
-        files = self.files.get(bucket)
-        if files is None:
-            return problem(404, "no_such_bucket", f"There is no bucket named {bucket!r}.")
-        if not key:
-            return Reply(200, _page(files, seen.query))
-        if seen.method == "PUT":
-            files[key] = seen.body
-            return Reply(200, {"id": "n1.1", "size": len(seen.body), "etag": _etag(seen.body)})
-        if key not in files:
-            return problem(404, "no_such_file", f"Bucket {bucket!r} has no file named {key!r}.")
-        if seen.method == "DELETE":
-            del files[key]
-            return Reply(204)
-        return file_reply(files[key], seen)
+    def _ask_real(self, method: str, target: str, body: bytes = b"", headers: Any = None) -> Reply:
+        """Return the answer of the real node. It starts at the first call, with one bucket."""
+        with self._lock:
+            if self._real is None:
+                self._real = S3Cluster(1)
+                self._real.ask("PUT", "/v1/buckets/photos", port=API_PORT)
+            answer = self._real.ask(method, target, body, headers, port=API_PORT)
+        return Reply(answer.status, answer.body, _end_to_end(answer.headers))
 
 
-def file_reply(data: bytes, seen: Seen | None = None, breaks_after: int | None = None) -> Reply:
+def _file_path(bucket: str, key: str) -> str:
+    return f"/v1/buckets/{bucket}/objects/{quoted(key)}"
+
+
+def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the headers that a proxy passes on."""
+    own = ("host", "date", "connection", "expect", "content-length", "transfer-encoding")
+    return {name: value for name, value in headers.items() if name not in own}
+
+
+def file_reply(data: bytes, breaks_after: int | None = None) -> Reply:
     """Return the answer to a GET of a file with these bytes."""
-    headers = {"ETag": f'"{_etag(data)}"', "X-Dynamo-Context": "seen"}
-    asked = seen.headers.get("range") if seen else None
-    if seen is None or asked is None or seen.headers.get("if-range") != headers["ETag"]:
-        return Reply(200, data, headers, breaks_after)
-    start = int(asked.removeprefix("bytes=").removesuffix("-"))
-    headers["Content-Range"] = f"bytes {start}-{len(data) - 1}/{len(data)}"
-    return Reply(206, data[start:], headers, breaks_after)
-
-
-def _etag(data: bytes) -> str:
-    return blake3(data).hexdigest()
-
-
-def _page(files: dict[str, bytes], query: dict[str, str]) -> dict[str, Any]:
-    prefix, start, limit = query["prefix"], query.get("start_after", ""), int(query["limit"])
-    objects: list[dict[str, Any]] = []
-    prefixes: list[str] = []
-    for key in sorted(key for key in files if key.startswith(prefix) and key > start):
-        folder, slash, _ = key[len(prefix) :].partition("/")
-        if "delimiter" in query and slash:
-            if prefix + folder + "/" not in prefixes:
-                prefixes.append(prefix + folder + "/")
-            continue
-        if len(objects) == limit:
-            return {"objects": objects, "prefixes": prefixes, "next": objects[-1]["key"]}
-        told = {"key": key, "size": len(files[key]), "modified": "2027-01-15T07:00:00Z"}
-        objects.append(told)
-    return {"objects": objects, "prefixes": prefixes, "next": None}
+    headers = {"ETag": f'"{blake3(data).hexdigest()}"', "X-Dynamo-Context": "seen"}
+    return Reply(200, data, headers, breaks_after)
 
 
 @contextmanager
-def fake_store() -> Iterator[FakeStore]:
+def scripted_node() -> Iterator[ScriptedNode]:
     """Run a server on a free port."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -234,7 +217,7 @@ def fake_store() -> Iterator[FakeStore]:
                 super().handle_error(request, client_address)
 
     server = Server(("127.0.0.1", 0), Handler)
-    store = FakeStore(f"http://127.0.0.1:{server.server_port}")
+    store = ScriptedNode(f"http://127.0.0.1:{server.server_port}")
     thread = Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
     thread.start()
     try:
