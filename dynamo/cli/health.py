@@ -14,7 +14,7 @@ from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.session import Session
 from dynamo.client.threads import work_on
-from dynamo.client.words import epoch, names, plural, printable, span
+from dynamo.text.phrases import epoch, names, printable, span, spoken_count
 
 Json = Mapping[str, Any]
 
@@ -120,7 +120,7 @@ def state_of(member: Json, away_s: float | None = None) -> str:
     if missing := _missing_processes(member):
         return f"{len(missing)} of {len(processes_of(member))} processes away"
     if refill:
-        return f"restores its disk, {plural(refill['partitions_left'], 'partition')} left"
+        return f"restores its disk, {spoken_count(refill['partitions_left'], 'partition')} left"
     return {"active": "well", "joining": "joins", "leaving": "leaves"}.get(member["role"], "well")
 
 
@@ -202,7 +202,7 @@ def unfinished_work(cluster: Json, delivered: Container[str] = ()) -> list[str]:
         found.append(f"{names(restoring)} still {verb} lost data.")
     if hints:
         verb = "keeps" if len(keepers) == 1 else "keep"
-        found.append(f"{names(keepers)} {verb} {plural(hints, 'write')} for others.")
+        found.append(f"{names(keepers)} {verb} {spoken_count(hints, 'write')} for others.")
     if change:
         found.append(change_text(change))
     elif joining := [p["name"] for m in members for p in processes_of(m) if _joins(p)]:
@@ -223,7 +223,7 @@ def change_text(change: Json) -> str:
     if change.get("missing"):
         return f"{text}, which waits for {names(change['missing'])}."
     if left:
-        text += f", {plural(left, 'partition')} left"
+        text += f", {spoken_count(left, 'partition')} left"
     if seconds:
         text += f", about {span(seconds)}"
     return text + "."

@@ -10,7 +10,7 @@ from http.client import HTTPException
 from typing import TYPE_CHECKING, NamedTuple
 
 from dynamo.client.session import Session
-from dynamo.client.words import names, printable, size, span
+from dynamo.text.phrases import names, printable, size, span
 
 if TYPE_CHECKING:
     from dynamo.config import Config

@@ -30,7 +30,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from dynamo.client.failure import NOT_DONE, STATUSES, Failure
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.node_list import NodeList, short
-from dynamo.client.words import printable
+from dynamo.text.phrases import printable
 
 T = TypeVar("T")
 

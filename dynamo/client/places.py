@@ -9,7 +9,7 @@ import click
 
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
-from dynamo.client.words import printable
+from dynamo.text.phrases import printable
 
 PAGE = 1000
 

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from dynamo.client.node_client import Timing
-from dynamo.client.words import printable
+from dynamo.text.phrases import printable
 
 BAR_AFTER_S = 1.0
 """Work that takes less time gets no bar."""

@@ -7,7 +7,10 @@
     pem          files with certificates and private keys
     credentials  our own access keys and tokens
     keys         the access keys of other stores
+    urls         the URLs of servers that a node calls
 
 Each reader raises `ValueError` for what it cannot read. Its text goes on where the caller has named
 the field and the value: "is no size; write it like 500MB or 1.5TiB".
+
+`phrases` goes the other way: it writes numbers, times and names for people.
 """

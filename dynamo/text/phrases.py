@@ -1,14 +1,25 @@
-"""Numbers and lists in the words that people use."""
+"""Numbers, times and names as people read them.
+
+The functions `spoken_…` are for a node's sentences. The shorter forms are for the command's tables
+and lines, which also show names that anybody may have chosen.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from datetime import datetime
 
 NAMES_MAX = 5
-"""Names that a sentence lists, at most."""
+"""Names that a node's sentence lists, at most."""
 
-_TIMES = ((86400.0, "day", "days"), (3600.0, "hour", "hours"), (60.0, "min", "min"))
-_SIZES = ((1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
+MISSING = "–"
+"""Printed for what an older node does not tell."""
+
+_TIMES = ((86400, "days", "days"), (3600, "h", "hours"), (60, "min", "min"))
+"""The units of time, each with its short and its spoken name. Below two of a unit, the next one is
+more exact."""
+
+_SIZES = ((1e15, "PB"), (1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
 
 
 def spoken_time(seconds: float) -> str:
@@ -17,14 +28,10 @@ def spoken_time(seconds: float) -> str:
         return f"{max(seconds, 0.01):.2f} s"
     if seconds < 9.95:
         return f"{seconds:.1f} s"
-    if seconds < 120:
-        return f"{seconds:.0f} s"
-    for unit, one, many in _TIMES:
-        # Below two hours minutes are more exact, and below two days hours.
-        if seconds >= 2 * unit or unit == 60.0:
-            count = round(seconds / unit)
-            return f"{count} {one if count == 1 else many}"
-    raise AssertionError("the last unit is always taken")
+    for unit, _, name in _TIMES:
+        if seconds >= 2 * unit:
+            return f"{seconds / unit:.0f} {name}"
+    return f"{seconds:.0f} s"
 
 
 def spoken_size(size: float) -> str:
@@ -49,5 +56,75 @@ def spoken_names(names: Iterable[str]) -> str:
     listed = sorted(names)
     if len(listed) > NAMES_MAX:
         listed = [*listed[: NAMES_MAX - 1], f"{len(listed) - NAMES_MAX + 1} others"]
-    *first, last = listed or [""]
+    return _join(listed)
+
+
+def _join(words: Sequence[str]) -> str:
+    *first, last = words or [""]
     return f"{', '.join(first)} and {last}" if first else last
+
+
+def size(count: float | None) -> str:
+    """Return a number of bytes as text, such as 3.4 MB."""
+    if count is None:
+        return MISSING
+    for unit, name in _SIZES:
+        if (units := count / unit) >= 0.9995:
+            return f"{units:.3g} {name}" if units < 999.5 else f"{units:.0f} {name}"
+    return f"{count:.0f} B"
+
+
+def number(count: int | None) -> str:
+    """Return a count with separators, such as 8,160."""
+    return MISSING if count is None else f"{count:,}"
+
+
+def span(seconds: float) -> str:
+    """Return a length of time, such as "41 s" or "3 min"."""
+    for unit, name, _ in _TIMES:
+        if seconds >= 2 * unit:
+            return f"{seconds / unit:.0f} {name}"
+    return f"{max(seconds, 0):.0f} s"
+
+
+def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
+    """Return an ISO time in the local time zone, such as "today 15:37". `now` is the time since the
+    epoch."""
+    seconds = epoch(iso)
+    if seconds is None:
+        return MISSING
+    then, today = datetime.fromtimestamp(seconds), datetime.fromtimestamp(now)
+    day = "today" if then.date() == today.date() else f"{then:%Y-%m-%d}"
+    comes_twice = then.replace(fold=0).timestamp() != then.replace(fold=1).timestamp()
+    zone = f"{then.astimezone():%z}" if comes_twice else ""  # The clocks were put back.
+    return f"{day} {then:%H:%M:%S}{zone}" if with_seconds else f"{day} {then:%H:%M}{zone}"
+
+
+def epoch(iso: str | None) -> float | None:
+    """Return an ISO time in seconds since the epoch, or None if it is missing or not valid."""
+    try:
+        return datetime.fromisoformat(iso).timestamp() if iso else None
+    except (ValueError, TypeError):
+        return None
+
+
+def names(found: Sequence[str], most: int = 12) -> str:
+    """Return names as part of a sentence, such as "n1, n2 and n3"."""
+    shown = [printable(_shorten(name)) for name in found[:most]]
+    if len(found) > most:
+        shown.append(f"{len(found) - most:,} more")
+    return _join(shown)
+
+
+def _shorten(name: str, most: int = 100) -> str:
+    return name if len(name) <= most else f"{name[: most // 2]}…{name[-most // 2 :]}"
+
+
+def printable(text: str) -> str:
+    """Return text without control characters.
+
+    The names of files come from anybody, and could otherwise control the terminal.
+    """
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.client.words import moment
 from dynamo.text.moments import read_moment, timestamp
+from dynamo.text.phrases import moment
 
 NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
 

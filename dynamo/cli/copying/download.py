@@ -13,7 +13,7 @@ from blake3 import blake3
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient, read_all
 from dynamo.client.places import StoredPath
-from dynamo.client.words import moment, plural, printable, size
+from dynamo.text.phrases import moment, printable, size, spoken_count
 
 BLOCK = 256 * 1024
 
@@ -95,6 +95,6 @@ class Download:
             for each in versions
         ]
         return (
-            f"{self._place} has {plural(len(versions), 'version')}, because clients wrote it at "
-            "the same time. Choose one with --version:\n" + "\n".join(lines)
+            f"{self._place} has {spoken_count(len(versions), 'version')}, because clients wrote "
+            "it at the same time. Choose one with --version:\n" + "\n".join(lines)
         )

@@ -17,7 +17,7 @@ from threading import Lock
 from typing import BinaryIO, Protocol
 
 from dynamo.client.failure import Failure
-from dynamo.client.words import printable
+from dynamo.text.phrases import printable
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _CLASH = (errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EEXIST, errno.ELOOP)

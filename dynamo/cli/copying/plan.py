@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.places import StoredPath, files_in, find_file, has_files, not_there, read_path
-from dynamo.client.words import printable
+from dynamo.text.phrases import printable
 
 Place = StoredPath | str
 """A place in the store, or a path on this machine. The path `-` is the standard input or output."""

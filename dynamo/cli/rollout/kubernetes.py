@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from dynamo.client.failure import NOT_ALLOWED, TRY_LATER, Failure
 from dynamo.client.node_client import read_all
-from dynamo.client.words import printable
+from dynamo.text.phrases import printable
 
 
 class Pod(NamedTuple):

@@ -12,7 +12,7 @@ from dynamo.cli.rollout.kubernetes import Pod, StatefulSet
 from dynamo.client.failure import NOT_ALLOWED, TRY_LATER, Failure
 from dynamo.client.node_client import Timing
 from dynamo.client.session import Session
-from dynamo.client.words import names, span
+from dynamo.text.phrases import names, span
 
 POLL_S = 2.0
 NEWS_S = 10.0

@@ -18,7 +18,7 @@ from dynamo.cli.setup.programs import start_command
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.client.session import Session, confirm, with_yes
-from dynamo.client.words import names
+from dynamo.text.phrases import names
 
 if TYPE_CHECKING:
     from dynamo.config import Config

@@ -9,12 +9,12 @@ import click
 
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import quoted
+from dynamo.client.option_types import COUNT, DURATION, SIZE
 from dynamo.client.places import STORED_PATH
-from dynamo.client.quantities import COUNT, DURATION, SIZE
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
-from dynamo.client.words import MISSING, moment, number, plural, printable, size
+from dynamo.text.phrases import MISSING, moment, number, printable, size, spoken_count
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
 
@@ -222,7 +222,7 @@ def _contents(bucket: Any) -> str:
     count = bucket.get("objects")
     if count is None:
         return "all files"
-    files = plural(count, "file")
+    files = spoken_count(count, "file")
     files = f"its {files}" if bucket.get("exact", True) else f"all files (about {count:,})"
     return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
 

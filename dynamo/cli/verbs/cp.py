@@ -21,7 +21,7 @@ from dynamo.client.places import ANY_PATH, StoredPath, has_files
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
-from dynamo.client.words import plural, printable, size
+from dynamo.text.phrases import printable, size, spoken_count
 
 FILES_AT_ONCE = 4
 FAILURES_MAX = 100
@@ -118,9 +118,11 @@ class _Copy:
 
     def conclude(self) -> None:
         """Print what was done. Raise `Failure` if any file failed."""
-        copied = f"{plural(self._done, 'file')}, {size(self._bytes)}"
+        copied = f"{spoken_count(self._done, 'file')}, {size(self._bytes)}"
         if self._failed:
-            raise Failure(f"{plural(self._failed, 'file')} could not be copied. Copied: {copied}.")
+            raise Failure(
+                f"{spoken_count(self._failed, 'file')} could not be copied. Copied: {copied}."
+            )
         if not self._plan.is_single:
             click.echo(f"Copied: {copied}.", err=True)
 

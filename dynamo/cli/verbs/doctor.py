@@ -15,7 +15,7 @@ from dynamo.cli.verbs.unit import DEFAULT_CONF
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_text
-from dynamo.client.words import moment, printable
+from dynamo.text.phrases import moment, printable
 
 
 @click.command()

@@ -9,7 +9,7 @@ import click
 from dynamo.cli.verbs.bucket import print_buckets
 from dynamo.client.places import STORED_PATH, StoredPath, find_file, not_there, pages, read_path
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.words import moment, plural, printable, size
+from dynamo.text.phrases import moment, printable, size, spoken_count
 
 
 @click.command()
@@ -58,5 +58,5 @@ def _print_page(session: Session, answer: Any, folder: StoredPath) -> None:
             else f"{size(entry['size']):>8}  {moment(entry['modified'], now, with_seconds=True):19}"
         )
         versions = entry and entry.get("versions")
-        note = f"  ({plural(versions, 'version')})" if versions and versions > 1 else ""
+        note = f"  ({spoken_count(versions, 'version')})" if versions and versions > 1 else ""
         click.echo(f"{about:29}  {printable(key[start:])}{note}")

@@ -15,7 +15,7 @@ from dynamo.client.failure import NOT_THERE, WARN, WRONG_USE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar
-from dynamo.client.words import names, plural, printable, size, span
+from dynamo.text.phrases import names, printable, size, span, spoken_count
 from dynamo.text.quantities import read_number
 
 Json = Mapping[str, Any]
@@ -210,7 +210,7 @@ def _plan_text(kind: str, name: str, made: Json) -> str:
     if not targets:
         text = "No data has to move."
     elif kind == "join":
-        nodes = plural(len(sources), "node")
+        nodes = spoken_count(len(sources), "node")
         text = f"{printable(name)} takes {moved} from {nodes} in about {seconds}."
     elif kind in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
@@ -220,7 +220,7 @@ def _plan_text(kind: str, name: str, made: Json) -> str:
     if not made["lowest_copies"]:
         lost = f" What only {printable(name)} has will be lost." if kind == "remove" else ""
         return f"{text} Some files have no complete copy on the nodes that are up now.{lost}"
-    copies = plural(made["lowest_copies"], "copy").replace("copys", "copies")
+    copies = spoken_count(made["lowest_copies"], "copy").replace("copys", "copies")
     return f"{text} Never fewer than {copies}. Clients notice nothing."
 
 

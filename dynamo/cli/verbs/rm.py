@@ -23,7 +23,7 @@ from dynamo.client.places import (
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar
 from dynamo.client.threads import work_on
-from dynamo.client.words import names, plural, printable
+from dynamo.text.phrases import names, printable, spoken_count
 
 FILES_AT_ONCE = 4
 COUNTED_MAX = 10_000
@@ -80,7 +80,7 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
         raise not_there(folder)
     more = "more than " if len(files) == COUNTED_MAX else ""
     if files and not yes:
-        what = f"{more}{plural(len(files), 'file')} in {folder}{_name_copies(client, folder)}"
+        what = f"{more}{spoken_count(len(files), 'file')} in {folder}{_name_copies(client, folder)}"
         confirm(f"Delete {what}?", yes)
     return None if more else files
 
@@ -118,7 +118,7 @@ def _remove_folder(
     with Bar(session.timing) as bar:
         bar.show(total=None if files is None else len(files))
         work_on(files_in(client, folder) if files is None else files, begin, FILES_AT_ONCE)
-    click.echo(f"Deleted: {plural(done, 'file')}.", err=True)
+    click.echo(f"Deleted: {spoken_count(done, 'file')}.", err=True)
 
 
 def _remove(client: NodeClient, place: StoredPath) -> None:

@@ -20,8 +20,8 @@ from dynamo.cli.health import (
 from dynamo.cli.reports.room import room_sentences
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
-from dynamo.client.words import MISSING, names, number, plural, printable
 from dynamo.features.deliveries.status_table import print_deliveries
+from dynamo.text.phrases import MISSING, names, number, printable, spoken_count
 
 ROWS_MAX = 20
 """Healthy members that are listed without --all."""
@@ -70,7 +70,9 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         _advise(worst)
     more = len(problems) - (worst is not None)
     if more:
-        click.echo(f"`dynamo doctor` has {f'{more} more' if worst else plural(more, 'note')}.")
+        click.echo(
+            f"`dynamo doctor` has {f'{more} more' if worst else spoken_count(more, 'note')}."
+        )
     click.get_current_context().exit(exit_status(problems))
 
 

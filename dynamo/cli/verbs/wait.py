@@ -6,10 +6,10 @@ import click
 
 from dynamo.cli.health import look_at_cluster
 from dynamo.client.failure import Failure
-from dynamo.client.quantities import SECONDS
+from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
-from dynamo.client.words import span
+from dynamo.text.phrases import span
 
 POLL_S = 0.5
 NEWS_S = 10.0

@@ -13,7 +13,7 @@ import click
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeClient, read_all
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.words import moment, printable
+from dynamo.text.phrases import moment, printable
 
 PAST = 10
 SILENCE_S = 40.0

@@ -12,7 +12,7 @@ from dynamo.client.node_client import quoted
 from dynamo.client.places import STORED_PATH, read_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.client.words import moment, names, plural, size
+from dynamo.text.phrases import moment, names, size, spoken_count
 
 Json = Mapping[str, Any]
 
@@ -66,7 +66,7 @@ def _describe(replica: Json, newest: str, now: float) -> tuple[str, str]:
     written = moment(versions[0]["modified"], now, with_seconds=True)
     about = f"{size(versions[0]['size'])}  {written}"
     if len(versions) > 1:
-        return f"has {plural(len(versions), 'version')}", about
+        return f"has {spoken_count(len(versions), 'version')}", about
     return "has it" if versions[0]["modified"] >= newest else "has an older one", about
 
 

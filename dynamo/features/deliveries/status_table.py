@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dynamo.client.terminal import print_table, print_text
-from dynamo.client.words import MISSING, names, number, plural, span
+from dynamo.text.phrases import MISSING, names, number, span, spoken_count
 
 Json = Mapping[str, Any]
 
@@ -77,7 +77,7 @@ def has_only_refused(delivery: Json) -> bool:
 def name_refused(delivery: Json) -> tuple[str, str]:
     """Return the number of the refused files in words, and some of their names."""
     count = "more than " * delivery.get("has_more_refused", False)
-    count += plural(delivery["refused"], "file")
+    count += spoken_count(delivery["refused"], "file")
     keys = delivery["refused_keys"]
     are_all = delivery["refused"] <= len(keys)
     return count, names(keys) if are_all else f"{', '.join(keys)} and others"
@@ -86,7 +86,9 @@ def name_refused(delivery: Json) -> tuple[str, str]:
 def _failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
         # Unless something else fails, the node's sentence has the files and both ways out.
-        short = f"It holds {plural(delivery['held'], 'file')}. `dynamo doctor` says what to do."
+        short = (
+            f"It holds {spoken_count(delivery['held'], 'file')}. `dynamo doctor` says what to do."
+        )
         why = short if delivery["failing_since_ms"] else delivery["last_error"]
         yield f"The {_target(delivery)} waits for you. {why}"
     if delivery["failing_since_ms"]:

@@ -16,8 +16,8 @@ from dynamo.client.node_client import quoted
 from dynamo.client.places import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import Bar
-from dynamo.client.words import moment, plural, printable
 from dynamo.text.moments import read_moment
+from dynamo.text.phrases import moment, printable, spoken_count
 
 NAMED_MAX = 20
 """Files that are named with the same remark, or as not kept."""
@@ -68,7 +68,7 @@ def command(
         click.echo("\n".join(report.sum_up()), err=True)
     if failed := report.outcomes["failed"]:
         advice = " It does no harm to run the command again." * bool(report.errors)
-        raise Failure(f"Left as it is now: {plural(failed, 'file')}.{advice}")
+        raise Failure(f"Left as it is now: {spoken_count(failed, 'file')}.{advice}")
 
 
 def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -140,7 +140,7 @@ class _Report:
             yield f"There are {unnamed:,} more lines like these. --dry-run --json has all."
         done = [
             f"{f'Would {does.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
-            f"{plural(outcomes[outcome], 'file')}."
+            f"{spoken_count(outcomes[outcome], 'file')}."
             for outcome, does in _DOES.items()
             if outcomes[outcome]
         ]
@@ -149,14 +149,14 @@ class _Report:
             as_of = [f"The moment is {then}."] if self.body["as_of"] else []
             yield " ".join([*(done or [self._explain_nothing()]), *as_of])
         if outcomes["newer"]:
-            yield f"Kept: {plural(outcomes['newer'], 'file')} that did not exist then."
+            yield f"Kept: {spoken_count(outcomes['newer'], 'file')} that did not exist then."
         if self._gone:
-            yield f"No version is kept any more of {plural(self._gone, 'deleted file')}."
+            yield f"No version is kept any more of {spoken_count(self._gone, 'deleted file')}."
         if last.get("whole_since"):
             since = moment(last["whole_since"], self.now, with_seconds=True)
             yield f"Files that were deleted before {since} may be gone without a trace."
         if done and last.get("kept_days") and (self.body["as_of"] or self.body["version"]):
-            yield f"What a restore replaces is kept for {plural(last['kept_days'], 'day')}."
+            yield f"What a restore replaces is kept for {spoken_count(last['kept_days'], 'day')}."
 
     def _explain_nothing(self) -> str:
         if self.body["as_of"] is not None:

@@ -14,7 +14,7 @@ from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
 from dynamo.client.places import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.client.words import MISSING, moment, printable, size
+from dynamo.text.phrases import MISSING, moment, printable, size
 
 
 @click.command()

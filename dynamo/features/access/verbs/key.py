@@ -14,8 +14,8 @@ from dynamo.client.places import STORED_PATH, StoredPath, read_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
-from dynamo.client.words import moment, names, printable
 from dynamo.text.moments import read_deadline
+from dynamo.text.phrases import moment, names, printable
 
 Json = Mapping[str, Any]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import click
 
 from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.option_types import DURATION
 from dynamo.client.places import STORED_PATH, is_file, read_file_path
-from dynamo.client.quantities import DURATION
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.words import moment
+from dynamo.text.phrases import moment
 
 LINK_S_MAX = 7 * 86400
 """The limit of AWS signatures."""

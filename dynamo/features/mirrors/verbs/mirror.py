@@ -13,12 +13,11 @@ import click
 
 from dynamo.client.failure import NOT_THERE, Failure
 from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.option_types import SECONDS
 from dynamo.client.places import STORED_PATH, read_path
-from dynamo.client.quantities import SECONDS
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import Bar, print_table, print_text
 from dynamo.client.verb_names import GroupWithOtherNames
-from dynamo.client.words import names, plural, printable, span
 from dynamo.features.deliveries.status_table import has_only_refused, name_refused, print_deliveries
 from dynamo.features.mirrors.verbs.remote import KEY_VARIABLE, rate, read_remote, with_remote
 from dynamo.features.mirrors.verbs.verify_report import (
@@ -29,6 +28,10 @@ from dynamo.features.mirrors.verbs.verify_report import (
     explain_difference,
     path_of,
 )
+from dynamo.text.phrases import names
+from dynamo.text.phrases import printable
+from dynamo.text.phrases import span
+from dynamo.text.phrases import spoken_count
 
 Json = Mapping[str, Any]
 
@@ -319,7 +322,7 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
         return printable(f"{name} fails: {state['last_error']}")
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
         return printable(f"{name} compares both sides.")
-    more = "at least " * state["has_more"] + plural(state["waiting"], "file")
+    more = "at least " * state["has_more"] + spoken_count(state["waiting"], "file")
     return "" if state["state"] == "current" else printable(f"{name} has {more} to copy.")
 
 

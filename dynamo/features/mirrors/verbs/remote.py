@@ -12,12 +12,12 @@ import click
 from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import quoted
-from dynamo.client.quantities import RATE
+from dynamo.client.option_types import RATE
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.client.verb_names import GroupWithOtherNames
-from dynamo.client.words import MISSING, names, printable, size
 from dynamo.text.keys import StoreKey, read_store_key
+from dynamo.text.phrases import MISSING, names, printable, size
 
 KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
 _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")

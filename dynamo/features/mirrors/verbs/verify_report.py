@@ -11,7 +11,7 @@ import attrs
 from dynamo.client.node_client import NodeClient, quoted
 from dynamo.client.session import Session
 from dynamo.client.terminal import Bar
-from dynamo.client.words import number, plural, printable
+from dynamo.text.phrases import number, printable, spoken_count
 
 Json = Mapping[str, Any]
 
@@ -42,7 +42,7 @@ def compare(
             )
             page = client.ask("POST", f"{path_of(mirror)}/verify", body=body).json()
             after, files = page["next"], files + page["files"]
-            bar.show(f"{plural(files, 'file')} compared")
+            bar.show(f"{spoken_count(files, 'file')} compared")
             yield page
 
 
@@ -62,7 +62,7 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
             each["difference"] for each in page["differences"] if each.get("risk") != "lost"
         )
     harm = _name_harm(counts["different"] + counts["newer"] + counts["partial"], counts["extra"])
-    where = f"{printable(mirror['url'])}, of {plural(files, 'file')} in all"
+    where = f"{printable(mirror['url'])}, of {spoken_count(files, 'file')} in all"
     return harm and f"A repair {harm} in {where}. They may be the last copies. Go on?"
 
 
@@ -80,7 +80,7 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
     if not counts:
         return ""
     if decision == "fetch":
-        text = f"This brings {plural(both + only_there, 'file')} here from {url}."
+        text = f"This brings {spoken_count(both + only_there, 'file')} here from {url}."
         if both:
             text += (
                 f" For {number(both)}, this side has another content. If that is older, it is "
@@ -89,13 +89,15 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
         return f"{text} Go on?"
     harm = _name_harm(both, only_there if mirror["deletes"] else 0)
     if not harm:
-        return f"The mirror will no longer guard {plural(only_there, 'file')} in {url}. Go on?"
+        return (
+            f"The mirror will no longer guard {spoken_count(only_there, 'file')} in {url}. Go on?"
+        )
     return f"This {harm} in {url}. They may be the last copies. Go on?"
 
 
 def _name_harm(overwritten: int, deleted: int) -> str:
     counts = (("overwrites", overwritten), ("deletes", deleted))
-    return " and ".join(f"{verb} {plural(count, 'file')}" for verb, count in counts if count)
+    return " and ".join(f"{verb} {spoken_count(count, 'file')}" for verb, count in counts if count)
 
 
 @attrs.define
@@ -123,14 +125,14 @@ class VerifiedSums:
 
     def sum_up(self, *, has_read: bool, has_repaired: bool) -> str:
         """Return the last line."""
-        sentences = [f"Compared {plural(self.files, 'file')}{' with contents' * has_read}."]
+        sentences = [f"Compared {spoken_count(self.files, 'file')}{' with contents' * has_read}."]
         if self.mended:
             sentences.append(f"Mended {self.mended}.")
         if self.kept:
-            files = plural(self.kept, "file")
+            files = spoken_count(self.kept, "file")
             sentences.append(f"The other side keeps more of {files}, as deletes are not copied.")
         if self.unread:
-            versions = plural(self.unread, "version")
+            versions = spoken_count(self.unread, "version")
             sentences.append(f"The content of {versions} under keys of clients was not read.")
         if not self.left:
             is_whole = not (self.kept or self.unread)
