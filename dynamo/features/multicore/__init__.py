@@ -1,6 +1,14 @@
 """A host with several processes: a supervisor, and one process for each member of the ring.
 
-`supervisor` starts the processes and keeps them running. `member` is the program that they run.
-`messages` has what the two sides say to each other. A node with one process uses none of this.
-docs/internals/features/multicore.md explains how the parts work together.
+    supervisor.py, child.py   start the processes and keep them running
+    member.py                 obeys the supervisor in each process (`dynamo.process.member`)
+    supervisor_messages.py    what the two sides say to each other
+    log_relay.py              the log of all processes
+    ports.py, directories.py, other_parts.py   the ports and data directories of the processes
+    passing/                  hands a request to the process that owns its file
+    processes.py, messages.py                  questions of operators to all processes
+    host_problems.py, problem_rules.py, metrics_pages.py   their answers, put together
+
+It plugs into `dynamo.ops` as `Processes` and `KnownProblems`. `dynamo.config.member_settings` makes
+the settings of each process. docs/internals/features/multicore.md explains the design.
 """
