@@ -48,7 +48,7 @@ from dynamo.kernel.storage.row_codec import LAYOUT
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.ops.metrics.gauges import why_not_ready
+from dynamo.ops.problems.examiner import why_not_ready
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.node_logs import silence

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 from dynamo import __version__
 from dynamo.config import Config
 from dynamo.features.multicore.host_problems import HostProblems
-from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.metrics import Gauge
 from dynamo.node.features import Features
 from dynamo.node.greeting import warnings
 from dynamo.ops.background_api import BackgroundApi
+from dynamo.ops.cluster.change_progress import change_progress
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi
 from dynamo.ops.cluster.ring_overview_api import RingOverviewApi
@@ -26,7 +25,7 @@ from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
-from dynamo.ops.problems.rules.snapshot import CertificateUse
+from dynamo.ops.problems.examiner import Certificates, Examiner
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.room.store import RoomStore
 from dynamo.ops.room.watch import RoomWatch
@@ -36,32 +35,16 @@ class Ops:
     """The self-check, the streams of events and the metrics of one kernel with its features."""
 
     def __init__(
-        self,
-        kernel: Kernel,
-        config: Config,
-        features: Features,
-        certificates: dict[CertificateUse, FileCertificate | IssuedCertificate],
+        self, kernel: Kernel, config: Config, features: Features, certificates: Certificates
     ) -> None:
-        self._kernel, self._config = kernel, config
+        self._kernel, self._config, self._asks_for_keys = kernel, config, features.asks_for_keys
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
-        self.room_store = RoomStore(storage.disk, storage.committer, env.wall_clock)
-        self.room_store.load()
+        store = RoomStore(storage.disk, storage.committer, env.wall_clock)
+        store.load()
+        room = RoomWatch(store, kernel.coordinator.totals, storage.buckets, storage.node_state)
+        examiner = Examiner(kernel, config, store, certificates, asks_for_keys=self._asks_for_keys)
         self.self_check = SelfCheck(
-            config,
-            cluster.identity,
-            kernel.coordinator.buckets.defaults,
-            cluster.view,
-            storage.disk,
-            kernel.background,
-            env.reactor,
-            env.journal.tell,
-            features.asks_for_keys,
-            certificates,
-            RoomWatch(
-                self.room_store, kernel.coordinator.totals, storage.buckets, storage.node_state
-            ),
-            features.processes,
-            features.problem_sources,
+            kernel, examiner, room, features.processes, features.problem_sources
         )
         self._problems = HostProblems(features.processes, self.self_check)
         view, name = cluster.view, config.cluster.name
@@ -70,13 +53,14 @@ class Ops:
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
         boot = cluster.identity.boot
         self.streams = EventStreams(notices.events, watch.look, env.reactor, boot, hello)
-        env.metrics.add_gauges(self._readings)
+        env.metrics.add_gauges(partial(readings, kernel))
+        env.metrics.add_gauges(self.self_check.readings)
 
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the web applications for operators."""
         kernel, config, check = self._kernel, self._config, self.self_check
         env, view, changes = kernel.env, kernel.cluster.view, kernel.cluster.ring_changes
-        notices = self._notices
+        notices, underway = self._notices, partial(change_progress, kernel)
         yield OperatorApi(
             cluster_name=config.cluster.name,
             view=view,
@@ -86,34 +70,19 @@ class Ops:
             processes=check.processes,
             repair=kernel.background.anti_entropy.iter_reports,
             changing=changes,
-            underway=check.underway,
-            access="keys" if check.asks_for_keys else "open",
-            warnings=tuple(warnings(config, asks_for_keys=check.asks_for_keys)),
+            underway=underway,
+            access="keys" if self._asks_for_keys else "open",
+            warnings=tuple(warnings(config, asks_for_keys=self._asks_for_keys)),
             clock=env.reactor,
             room=check.room,
         ).app
         n = config.replication.n
-        yield RingApi(view, changes, check.underway, env.in_thread, n, view.copy_counts).app
+        yield RingApi(view, changes, underway, env.in_thread, n, view.copy_counts).app
         yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, check.processes).app
         hear_all = partial(_hear_all, view, notices)
         yield EventsApi(notices.events, self.streams, hear_all, check.processes).app
         yield RingOverviewApi(view, env.reactor).app
-
-    def _readings(self) -> Iterable[Gauge]:
-        kernel, storage, background = self._kernel, self._kernel.storage, self._kernel.background
-        yield from readings(
-            storage.records,
-            storage.engine,
-            storage.chunks,
-            kernel.cluster.view,
-            background.runner,
-            background.scrub,
-            background.anti_entropy.counters,
-            kernel.replica.tombstone_responder,
-        )
-        yield from self.self_check.readings()
-        yield from kernel.limits.readings()
 
 
 async def _hear_all(view: Membership, notices: ClusterNotices) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from dynamo.ops.metrics.gauges import why_not_ready
+from dynamo.ops.problems.examiner import why_not_ready
 from dynamo.sim.clients import feed_readers, retries, workload
 from dynamo.sim.clients.clients import Clients
 from dynamo.sim.clients.observations import Observations

@@ -1,97 +1,27 @@
-"""The health of a node: if it can serve clients, and the gauges for `GET /metrics`."""
+"""The gauges of the kernel, which are read when Prometheus asks for `GET /metrics`."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
 
-from dynamo.kernel.background.runner import Runner
-from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.assembly.background import BackgroundTasks
+from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.rebalance.cleanup import Cleanup
-from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
-from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
-from dynamo.kernel.repair.hinted_handoff import HintedHandoff
-from dynamo.kernel.repair.partition_sync import RepairCounters
-from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
-from dynamo.kernel.ring.ring import Ring
-from dynamo.kernel.storage.disk.chunks import Chunks
-from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.records import tombstone_index
-from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.ops.problems.rules.cluster_rules import serving_problems
-from dynamo.ops.problems.rules.snapshot import Partitions, Snapshot
 
 WORDS = ("alive", "suspect", "dead", "left")
 """Every state that a member can be in. Each gets a metric, also if no member is in it."""
 
 
-def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
-    """Return a snapshot of the members, from which the rules decide if this node can serve.
 
-    `defaults` has the quorum that the node must be able to reach.
-    """
-    me = host_of(view.name)
-    if not view.joined:
-        why = view.why_not_joined()
-        differs = any(known.problem for known in view.peers.by_name.values())
-        if view.tcp_fallback.refusal:
-            why, differs = f"{why} {view.tcp_fallback.refusal}", True
-        return Snapshot(name=me, joined=False, why_not_joined=why, mismatch=differs)
-    hosts = by_host(member.name for member in view.ring.members)
-    n = min(defaults.n, len(hosts))
-    reads, writes = (majority(n) if c == "quorum" else min(c, n) for c in (defaults.r, defaults.w))
-    silent = frozenset(m.name for m in view.ring.members if not view.is_healthy(m.name))
-    gone = tuple(host for host, names in hosts.items() if silent.issuperset(names))
-    alive = len(hosts) - len(gone)
-    # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough nodes are up.
-    owners_needed = reads if defaults.quorum == "strict" or alive < reads else 1
-    return Snapshot(
-        name=me,
-        role=view.layout.role(me),
-        copies=n,
-        needed=max(reads, writes),
-        members=len(hosts),
-        alive=alive,
-        silent=gone,
-        silent_processes=tuple(sorted(name for name in silent if host_of(name) not in gone)),
-        partitions=_reachable(view.ring, silent, owners_needed),
-    )
-
-
-def _reachable(ring: Ring, silent: frozenset[str], needed: int) -> Partitions:
-    """Count the partitions with all owners up, with some down, and with too few up for a read.
-
-    `silent` has the members that are down, `needed` the owners that a read needs.
-    """
-    if not silent:
-        return Partitions(ring.partitions)
-    hit = ring.owned_by_any(silent)
-    unreadable = sum(len(owners) - len(silent.intersection(owners)) < needed for owners in hit)
-    return Partitions(ring.partitions - len(hit), len(hit) - unreadable, unreadable)
-
-
-def why_not_ready(view: Membership, defaults: Defaults) -> str:
-    """Return a sentence that says why this node cannot reach its default quorum, or ""."""
-    found = serving_problems(look_at_members(view, defaults))
-    return next((problem.says for problem in found if problem.stops), "")
-
-
-def readings(
-    records: RecordStore,
-    engine: Engine,
-    chunks: Chunks,
-    view: Membership,
-    runner: Runner,
-    scrub: Scrubber,
-    repair: RepairCounters,
-    keeper: TombstoneResponder,
-) -> Iterable[Gauge]:
-    """Yield the gauges of the store, the members, gossip and the background tasks."""
+def readings(kernel: Kernel) -> Iterable[Gauge]:
+    """Yield the gauges of the store, the members, gossip, the background tasks and the ports."""
+    records, engine, chunks = kernel.storage.records, kernel.storage.engine, kernel.storage.chunks
+    view, keeper, tasks = kernel.cluster.view, kernel.replica.tombstone_responder, kernel.background
+    runner, scrub, repair = tasks.runner, tasks.scrub, tasks.anti_entropy.counters
     objects, size = records.totals()
     liveness = Counter({(word,): 0 for word in WORDS})
     liveness.update((m.liveness,) for m in view.members())
@@ -125,19 +55,17 @@ def readings(
     yield Gauge("background_share", {(): runner.throttle_status().share})
     steps = {(name,): n for name, n in runner.step_counts().items()}
     yield Gauge("background_steps", steps, ("task",), counter=True)
+    yield from _transfer_gauges(tasks)
+    yield from kernel.limits.readings()
 
 
-def transfer_gauges(
-    disk_recovery: DiskRecovery,
-    transfer: OwnershipTransfer,
-    cleanup: Cleanup,
-    hinted_handoff: HintedHandoff,
-) -> Iterable[Gauge]:
+def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
     """Yield the gauges that show how data moves between nodes.
 
     They cover disk recovery, the transfer for a change of the ring, the cleanup after it, and hints
     that cannot be delivered.
     """
+    disk_recovery, transfer = tasks.disk_recovery, tasks.transfer
     state, coming = disk_recovery.puller.state, transfer.puller.state
     left = state.partitions_left if disk_recovery.node_state.refilling else 0
     yield Gauge("refill_partitions_left", {(): left})
@@ -145,6 +73,6 @@ def transfer_gauges(
     yield Gauge("transfer_bytes", {(): state.bytes + coming.bytes}, counter=True)
     yield Gauge("transfer_keys", {(): state.keys + coming.keys}, counter=True)
     yield Gauge("transfer_hints_passed", {(): transfer.hint_transfer.passed}, counter=True)
-    stuck = {(target,): count for target, count in hinted_handoff.undeliverable().items()}
+    stuck = {(target,): count for target, count in tasks.hinted_handoff.undeliverable().items()}
     yield Gauge("hints_undeliverable", stuck, ("target",))
-    yield Gauge("records_cleared", {(): cleanup.dropped}, counter=True)
+    yield Gauge("records_cleared", {(): tasks.cleanup.dropped}, counter=True)

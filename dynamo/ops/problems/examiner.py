@@ -1,0 +1,301 @@
+"""Examines the disk, the peers and the tasks of a running node, for the rules about problems."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Mapping
+
+import attrs
+
+from dynamo import __version__
+from dynamo.config import Config
+from dynamo.http.certificates import FileCertificate, IssuedCertificate
+from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.gossip.swim.member import Liveness
+from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.membership.peer_table import PeerState
+from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.log import write_error
+from dynamo.ops.cluster.change_progress import change_progress
+from dynamo.ops.problems.rules.cluster_rules import serving_problems
+from dynamo.ops.problems.rules.snapshot import (
+    CertificateUse,
+    DiskState,
+    Neighbour,
+    Partitions,
+    Snapshot,
+)
+from dynamo.ops.room.rules import DAY_S, seconds_until_full
+from dynamo.ops.room.store import RoomStore, usable_bytes
+
+LOOK_S = 5.0
+"""Seconds from one check to the next."""
+
+HANGS_S = 10.0
+"""If the disk does not answer for so many seconds, it counts as hanging."""
+
+WAITS_S = 60.0
+"""Seconds for which a ring change or the removal of tombstones must wait before it is reported."""
+
+UNREACHED_S = 2.5
+"""Seconds for which a member must have complained about this node's port before it is reported."""
+
+UDP_BLOCKED_S = 10.0
+"""Seconds for which a member must have answered over TCP alone before that is reported."""
+
+Certificates = Mapping[CertificateUse, FileCertificate | IssuedCertificate]
+"""The certificates that a node shows and that end one day."""
+
+
+class Examiner:
+    """Takes snapshots of one node, and remembers from one to the next how long things have lasted.
+
+    `asks_for_keys` is True if the node's clients need an access key.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        config: Config,
+        room: RoomStore,
+        certificates: Certificates,
+        *,
+        asks_for_keys: bool,
+    ) -> None:
+        self._kernel, self._config, self._room = kernel, config, room
+        self.certificates, self._asks_for_keys = certificates, asks_for_keys
+        self._clock, self._wall_clock = kernel.env.reactor, kernel.env.wall_clock
+        self._disk, self._records = kernel.storage.disk, kernel.storage.records
+        self._view, self._background = kernel.cluster.view, kernel.background
+        self._defaults = kernel.coordinator.buckets.defaults
+        self._away: dict[str, float] = {}
+        """Since when each member that is down has been down."""
+        self._waits: dict[str, float] = {}
+        """Since when each kind of work has been waiting."""
+        self._asked_disk: float | None = None
+        """Time when the disk check began that has not ended yet."""
+
+    def snapshot(self) -> Snapshot:
+        """Return the present state of this node and its peers, from which problems are derived."""
+        config, runner = self._config, self._background.runner
+        reap, listen = self._background.tombstone_collector, config.listen
+        open_at = "" if listen.cluster.is_loopback else str(listen.cluster)
+        tombstones_wait = self._lasting("tombstones", reap.waits_for)
+        copy_counts = self._view.copy_counts()
+        return attrs.evolve(
+            look_at_members(self._view, self._defaults),
+            process=config.node.process + 1 if config.node.processes > 1 else 0,
+            unused_processes=self._view.why_fewer_processes(),
+            api=str(self._config.advertise.api),
+            has_tls="clients" in self.certificates,
+            neighbours=tuple(self._neighbours()),
+            disk=self.disk_state(),
+            paused=runner.paused,
+            change_waits=tuple(self._change_waits()),
+            change_needs=tuple(self._view.layouts.missing_members()),
+            address=str(config.advertise.cluster),
+            unreached_by=tuple(self._view.own.complainers(UNREACHED_S)),
+            copies_least=min(copy_counts, default=0),
+            copies_most=max(copy_counts, default=0),
+            tombstones=reap.pending() if tombstones_wait else 0,
+            tombstones_wait=tombstones_wait,
+            log_fault=write_error(),
+            flooded_at=str(listen.cluster) if self._view.gossip.is_flooded else "",
+            releases=self._releases(),
+            crowded=self._crowded(),
+            open_at="" if config.cluster.secrets else open_at,
+            # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
+            open_to_clients=config.is_exposed and config.access is None and not self._asks_for_keys,
+            certificates_end_s={
+                use: shown.expires - self._wall_clock() for use, shown in self.certificates.items()
+            },
+        )
+
+    def check_disk(self) -> None:
+        """Begin a check of the disk, unless the last one has not ended yet."""
+        if self._asked_disk is None:
+            self._asked_disk = self._clock.seconds()
+            self._disk.check().addCallback(self._disk_answered)
+
+    def _disk_answered(self, _: None) -> None:
+        self._asked_disk = None
+
+    def disk_state(self) -> DiskState:
+        """Return the present state of the disk."""
+        health, corruption_repair = self._disk.health, self._background.corruption_repair
+        waited = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
+        space, pace, node = health.space, self._room.pace, self._config.node
+        free = usable_bytes(space) if space else 0
+        return DiskState(
+            where=str(node.data_dir),
+            faults=health.failing,
+            silent_s=waited if waited >= HANGS_S else 0.0,
+            full=health.full,
+            full_in_s=seconds_until_full(free, pace.bytes_per_day) if pace else None,
+            pace_known_s=pace.known_s if pace else 0.0,
+            size=max(space.size - RESERVE_BYTES, 0) if space else 0,
+            free=free,
+            stored=self._records.totals()[1] * node.processes if space else 0,
+            restored=health.restored,
+            damaged=corruption_repair.progress()[1],
+            lost=corruption_repair.unrecoverable_count,
+            set_aside=health.set_aside,
+            limit=health.limit,
+        )
+
+    def _neighbours(self) -> Iterable[Neighbour]:
+        now, wall = self._clock.seconds(), self._wall_clock()
+        layout = self._view.layout
+        keeps = {hello.name: hello.hints for hello in self._view.peers.infos()}
+        keeps[self._view.name] = self._records.hints.counts
+        blocked, died = self._view.members_without_udp(), self._view.notices.died
+        for name, known in sorted(self._view.peers.by_name.items()):
+            if known.is_running or not layout.knows(name):
+                self._away.pop(name, None)
+                away_s = 0.0
+            else:
+                # It must be above 0 from the start, because 0 means that the member is up.
+                away_s = max(now - self._away.setdefault(name, now), 0.001)
+            keepers = [who for who, hints in keeps.items() if hints.get(name)] if away_s else []
+            refill = known.info.refill if known.info is not None and known.is_running else None
+            yield Neighbour(
+                name=name,
+                liveness=str(known.member.liveness.word),
+                away_s=away_s,
+                kept=sum(keeps[who][name] for who in keepers),
+                keepers=tuple(sorted(keepers)),
+                mismatch=self._mismatch(known) if known.is_running else "",
+                clock_ahead_s=known.clock_ahead(wall, now) if known.is_running else 0.0,
+                refilling=refill.partitions_left if refill is not None else 0,
+                zone=known.member.zone,
+                died_s=now - died[name] if name in died else None,
+                undelivered=self._undelivered(name, known, now),
+                udp_blocked=self._is_udp_blocked(known, blocked),
+                address=known.member.address,
+                tcp_blocked=self._is_tcp_blocked(known),
+                is_of_other_family=self._view.gossip.is_of_other_family(known.member.address),
+                is_removed=name in layout.removed,
+            )
+
+    def _is_tcp_blocked(self, known: PeerState) -> bool:
+        """Return True if a member is silent over TCP, and has sent gossip since."""
+        if known.member.liveness is not Liveness.ALIVE or known.failing_since is None:
+            return False
+        return self._view.gossip.heard.get(known.member.name, 0.0) > known.failing_since
+
+    def _is_udp_blocked(self, known: PeerState, blocked: Container[str]) -> bool:
+        """Return True if a member has long answered over TCP only, and neither side is flooded."""
+        name = known.member.name
+        floods = self._view.gossip.is_flooded or (known.info is not None and known.info.flooded)
+        why = name if name in blocked and not floods else ""
+        return self._lasting(f"UDP to {name}", why, UDP_BLOCKED_S) != ""
+
+    def _undelivered(self, name: str, known: PeerState, now: float) -> int:
+        """Return how many hints on this node a member should have received, because it is up."""
+        handoff, what = self._background.hinted_handoff, f"hints for {name}"
+        count = self._records.hints.counts.get(name, 0)
+        if not count or not known.is_running:
+            self._waits.pop(what, None)
+            return 0
+        since = max(self._waits.setdefault(what, now), handoff.delivered_at.get(name, 0.0))
+        return count if now - since >= WAITS_S else handoff.undeliverable().get(name, 0)
+
+    def _releases(self) -> dict[str, tuple[str, ...]]:
+        """Return the nodes that run each release, if they have differed for over a day."""
+        found: dict[str, list[str]] = {__version__: [self._view.name]}
+        for known in self._view.peers.by_name.values():
+            if known.is_running and known.info is not None:
+                found.setdefault(known.info.version, []).append(known.member.name)
+        mixed = self._lasting("releases", "mixed" if len(found) > 1 else "", DAY_S)
+        return {release: tuple(names) for release, names in found.items()} if mixed else {}
+
+    def _crowded(self) -> dict[str, int]:
+        """Return the names of files with many concurrent versions, and how many they have."""
+        buckets = self._kernel.storage.buckets.by_id
+        return {
+            f"{buckets[bucket_id].name}/{key.decode()}": count
+            for (bucket_id, key), count in self._records.crowded.items()
+            if bucket_id in buckets
+        }
+
+    def _mismatch(self, known: PeerState) -> str:
+        copies, mine = known.info.copies if known.info else 0, self._config.replication.n
+        if known.problem or copies in (0, mine):
+            return known.problem
+        return (
+            f"has replication.n {copies} and this node has {mine}, so they disagree on where "
+            "copies are stored"
+        )
+
+    def _change_waits(self) -> Iterable[str]:
+        if self._view.layout.stage == "steady":
+            self._waits.pop("change", None)
+            return ()
+        layouts = self._view.layouts
+        is_blocked, whys = bool(layouts.missing_members()), layouts.waits_for()
+        why = " ".join(
+            dict.fromkeys(whys if is_blocked else (*whys, *change_progress(self._kernel).waits_for))
+        )
+        return filter(None, (self._lasting("change", why, LOOK_S if is_blocked else WAITS_S),))
+
+    def _lasting(self, what: str, why: str, seconds: float = WAITS_S) -> str:
+        """Return the reason why `what` waits, or "" until it has waited for so many seconds."""
+        if not why:
+            self._waits.pop(what, None)
+            return ""
+        now = self._clock.seconds()
+        return why if now - self._waits.setdefault(what, now) >= seconds else ""
+
+
+def look_at_members(view: Membership, defaults: Defaults) -> Snapshot:
+    """Return a snapshot of the members, from which the rules decide if this node can serve.
+
+    `defaults` has the quorum that the node must be able to reach.
+    """
+    me = host_of(view.name)
+    if not view.joined:
+        why = view.why_not_joined()
+        differs = any(known.problem for known in view.peers.by_name.values())
+        if view.tcp_fallback.refusal:
+            why, differs = f"{why} {view.tcp_fallback.refusal}", True
+        return Snapshot(name=me, joined=False, why_not_joined=why, mismatch=differs)
+    hosts = by_host(member.name for member in view.ring.members)
+    n = min(defaults.n, len(hosts))
+    reads, writes = (majority(n) if c == "quorum" else min(c, n) for c in (defaults.r, defaults.w))
+    silent = frozenset(m.name for m in view.ring.members if not view.is_healthy(m.name))
+    gone = tuple(host for host, names in hosts.items() if silent.issuperset(names))
+    alive = len(hosts) - len(gone)
+    # A sloppy quorum takes the answers of fallbacks, so one owner is enough if enough nodes are up.
+    owners_needed = reads if defaults.quorum == "strict" or alive < reads else 1
+    return Snapshot(
+        name=me,
+        role=view.layout.role(me),
+        copies=n,
+        needed=max(reads, writes),
+        members=len(hosts),
+        alive=alive,
+        silent=gone,
+        silent_processes=tuple(sorted(name for name in silent if host_of(name) not in gone)),
+        partitions=_reachable(view.ring, silent, owners_needed),
+    )
+
+
+def _reachable(ring: Ring, silent: frozenset[str], needed: int) -> Partitions:
+    """Count the partitions with all owners up, with some down, and with too few up for a read.
+
+    `silent` has the members that are down, `needed` the owners that a read needs.
+    """
+    if not silent:
+        return Partitions(ring.partitions)
+    hit = ring.owned_by_any(silent)
+    unreadable = sum(len(owners) - len(silent.intersection(owners)) < needed for owners in hit)
+    return Partitions(ring.partitions - len(hit), len(hit) - unreadable, unreadable)
+
+
+def why_not_ready(view: Membership, defaults: Defaults) -> str:
+    """Return a sentence that says why this node cannot reach its default quorum, or ""."""
+    found = serving_problems(look_at_members(view, defaults))
+    return next((problem.says for problem in found if problem.stops), "")
