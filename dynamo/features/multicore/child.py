@@ -58,7 +58,7 @@ class Child(ProcessProtocol):
         environment.pop("NOTIFY_SOCKET", None)
         # Without the columns of its source code, each process needs less memory.
         python = [sys.executable, "-P", "-X", "no_debug_ranges"]
-        words = [*python, "-m", "dynamo.features.multicore", str(os.getpid()), f"{self.index + 1}"]
+        words = [*python, "-m", "dynamo.process", str(os.getpid()), f"{self.index + 1}"]
         pipes = {
             supervisor_messages.ORDERS: "w",
             1: "r",
