@@ -7,9 +7,7 @@ from collections.abc import Iterable
 
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
 from dynamo.kernel.storage.records import tombstone_index
 
 WORDS = ("alive", "suspect", "dead", "left")

@@ -28,10 +28,7 @@ from dynamo.features.mirrors.verbs.verify_report import (
     explain_difference,
     path_of,
 )
-from dynamo.text.phrases import names
-from dynamo.text.phrases import printable
-from dynamo.text.phrases import span
-from dynamo.text.phrases import spoken_count
+from dynamo.text.phrases import names, printable, span, spoken_count
 
 Json = Mapping[str, Any]
 
