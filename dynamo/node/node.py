@@ -26,8 +26,8 @@ from dynamo.kernel.storage.disk.files import remedy
 from dynamo.log import make_logger
 from dynamo.node.client_ports import ClientPorts, client_certificate, client_sites
 from dynamo.node.features import MORE_ERRORS, Features, build_seams
-from dynamo.node.greeting import greet, warn_of_doubts
 from dynamo.node.ops import Ops
+from dynamo.ops.greeting import greet, warn_of_doubts
 from dynamo.ops.problems.rules.snapshot import CertificateUse
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi

@@ -13,7 +13,6 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.node.features import Features
-from dynamo.node.greeting import warnings
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.change_progress import change_progress
 from dynamo.ops.cluster.operator_api import OperatorApi
@@ -23,6 +22,7 @@ from dynamo.ops.events.cluster_notices import ClusterNotices
 from dynamo.ops.events.cluster_watch import ClusterWatch
 from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
+from dynamo.ops.greeting import warnings
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.examiner import Certificates, Examiner

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from tests.node.test_lost_folders import remove_empty_folders
+from tests.kernel.storage.test_lost_folders import remove_empty_folders
 from tests.support.processes import Cluster, until
 
 pytestmark = pytest.mark.live

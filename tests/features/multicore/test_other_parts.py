@@ -15,7 +15,7 @@ from dynamo.features.multicore.other_parts import OTHER_PARTS, write_note
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.node import open_data_directory
-from tests.node.test_directory_opening import config_of
+from tests.kernel.storage.test_directory_opening import config_of
 from tests.support.disk import now
 
 
