@@ -299,8 +299,10 @@ def _heed_further_members(node: Node) -> None:
     have to run in order to leave.
     """
 
+    view = node.kernel.cluster.view
+
     def look() -> None:
-        if len(node.view.layout.members_of(node.view.name)) > 1 and SUPERVISED not in os.environ:
+        if len(view.layout.members_of(view.name)) > 1 and SUPERVISED not in os.environ:
             log.make_logger().warn(
                 "This node had more processes, and their data is missing. It starts them again, "
                 "so that they can leave the ring."
@@ -309,7 +311,7 @@ def _heed_further_members(node: Node) -> None:
             with suppress(OSError):  # The self-check reports a disk that cannot be written.
                 restart_request.request_restart(node.config.node.data_dir)
 
-    node.view.watch_ring(look)
+    view.watch_ring(look)
     look()
 
 

@@ -13,8 +13,10 @@ from typing import Literal
 import msgspec
 
 from dynamo.errors import DynamoError
-from dynamo.features.feed.rules.listening import KEEP_S
 from dynamo.kernel.settings import Seconds, Settings
+
+KEEP_S = 7 * 86400.0
+"""Seconds for which the reader of a feed may stay away, unless the operator sets another time."""
 
 UNKNOWN_SOURCE = "configuration"
 

@@ -1,16 +1,16 @@
 """The one place that names all features, and hands them to the kernel.
 
 `build_seams` returns what the kernel needs while it is built. `Features` builds all that sits on
-the finished kernel: services, handlers of peer messages, background tasks and routes.
+the finished kernel: services, handlers of peer messages, background tasks and routes. Two lists
+stand apart: `messages.py` has the features' messages, and `s3_port.py` their operations of S3.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 
-from dynamo.config import Address, Config
+from dynamo.config import Config
 from dynamo.config.first_start import Preparation
 from dynamo.features.access.service import AccessControl, build_audit
 from dynamo.features.access.setup import tell_cluster
@@ -22,6 +22,7 @@ from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
 from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.own_ports import list_own_ports
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
@@ -53,7 +54,6 @@ from dynamo.kernel.assembly.seams import Seams
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.seams import CoordinatorSeams
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.membership import Membership
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, MoreErrors
 
@@ -90,30 +90,24 @@ class Features:
 
     def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
         self._kernel, self._preparation = kernel, preparation
-        config, env, coordinator = preparation.config, kernel.env, kernel.coordinator
-        forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
-        kernel.replica.local.handlers.update(forwarded.handlers())
+        config, coordinator = preparation.config, kernel.coordinator
         assert isinstance(coordinator.seams.cipher, Encryption)
         self.encryption = coordinator.seams.cipher
-        self.feed = feed = Feed(kernel, config.events.keep_seconds)
-        self.changes = feed.reader
-        self.acceptor = Acceptor(
-            kernel.storage.records, kernel.cluster.view, kernel.replica.read_dependencies
-        )
-        handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
-        kernel.replica.local.handlers.update(handlers | self.acceptor.handlers())
-        kernel.storage.records.hooks.append(feed.responder)
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
-        _add_background(kernel, config, feed, self.acceptor)
-        self.mirrors, self.deliveries = _build_deliveries(
+        forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
+        kernel.replica.local.handlers.update(forwarded.handlers())
+        kernel.background.add(_build_lifecycle(kernel, config))
+        self.feed = _add_feed(kernel, config)
+        self.changes = self.feed.reader
+        self.acceptor = _add_conditions(kernel)
+        self.mirrors, self.deliveries = _add_deliveries(
             kernel, config, self.changes, self.encryption
         )
-        env.metrics.add_gauges(partial(delivery_readings, self.deliveries))
         self.problem_sources = (self.deliveries,)
-        self.processes = OwnProcesses(kernel.cluster.view, kernel.cluster.identity, env.reactor)
+        cluster = kernel.cluster
+        self.processes = OwnProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         kernel.replica.local.handlers.update(self.processes.handlers())
         self.access = AccessControl(kernel, preparation)
-        self.asks_for_keys = self.access.asks_for_keys
 
     def start(self) -> None:
         """Begin the work that no request asks for."""
@@ -151,12 +145,10 @@ class Features:
         return build_s3(kernel, config, self.access, self.encryption, self.changes)
 
 
-def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Acceptor) -> None:
-    storage, cluster, env = kernel.storage, kernel.cluster, kernel.env
-    writer = kernel.coordinator.seams.conditional
-    assert isinstance(writer, ConditionalWriter)
+def _build_lifecycle(kernel: Kernel, config: Config) -> Lifecycle:
+    storage, cluster = kernel.storage, kernel.cluster
     day_ms = max(1, round(config.lifecycle.day_seconds * 1000))
-    lifecycle = Lifecycle(
+    return Lifecycle(
         view=cluster.view,
         records=storage.records,
         buckets=storage.buckets,
@@ -165,16 +157,31 @@ def _add_background(kernel: Kernel, config: Config, feed: Feed, acceptor: Accept
         wall_ms=cluster.wall_ms,
         day_ms=day_ms,
     )
+
+
+def _add_feed(kernel: Kernel, config: Config) -> Feed:
+    feed = Feed(kernel, config.events.keep_seconds)
+    handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
+    kernel.replica.local.handlers.update(handlers)
+    kernel.storage.records.hooks.append(feed.responder)
+    kernel.background.add(feed.trimming, tombstone_keepers=[feed.trimming])
+    return feed
+
+
+def _add_conditions(kernel: Kernel) -> Acceptor:
+    storage, cluster, env = kernel.storage, kernel.cluster, kernel.env
+    writer = kernel.coordinator.seams.conditional
+    assert isinstance(writer, ConditionalWriter)
+    acceptor = Acceptor(storage.records, cluster.view, kernel.replica.read_dependencies)
+    kernel.replica.local.handlers.update(acceptor.handlers())
     kernel.background.add(
-        lifecycle,
-        feed.trimming,
         OldProposals(acceptor, writer, storage.node_state, env.rng),
-        tombstone_keepers=[feed.trimming, CopiedDeletes(storage.buckets)],
         moved_state=[ProposalTakeOver(cluster.view, acceptor, env.reactor, cluster.agreed_clock)],
     )
+    return acceptor
 
 
-def _build_deliveries(
+def _add_deliveries(
     kernel: Kernel, config: Config, feed: FeedReader, encryption: Encryption
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
@@ -185,18 +192,6 @@ def _build_deliveries(
     mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
     service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)
     kernel.replica.local.handlers.update(service.handlers())
+    kernel.background.add(tombstone_keepers=[CopiedDeletes(kernel.storage.buckets)])
+    kernel.env.metrics.add_gauges(partial(delivery_readings, service))
     return mirrors, service
-
-
-def list_own_ports(config: Config, view: Membership) -> Iterator[Address]:
-    """Yield the addresses of all members, as far as this node knows them."""
-    listen, advertise = config.listen, config.advertise
-    yield from filter(None, (listen.api, listen.cluster, listen.s3, listen.admin, advertise.s3))
-    for member in view.members():
-        for text in filter(None, (member.api, member.cluster, member.s3)):
-            with suppress(ValueError):
-                address = Address.parse(text)
-                yield address
-                if address.host == advertise.cluster.host and listen.cluster.is_wildcard:
-                    # The member runs on this machine, and may listen on all interfaces too.
-                    yield address._replace(host=listen.cluster.host)

@@ -7,7 +7,6 @@ the kernel.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
@@ -15,20 +14,18 @@ from twisted.internet.error import CannotListenError
 
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
-from dynamo.features.multicore.other_parts import keep_note
-from dynamo.http.certificates import FileCertificate, IssuedCertificate
-from dynamo.http.optional_tls import OptionalTls
-from dynamo.http.site import Site
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.files import remedy
 from dynamo.log import make_logger
-from dynamo.node.client_ports import ClientPorts, client_certificate, client_sites
-from dynamo.node.features import MORE_ERRORS, Features, build_seams
+from dynamo.node.client_ports import client_certificate
+from dynamo.node.features import MORE_ERRORS
+from dynamo.node.features import Features
+from dynamo.node.features import build_seams
+from dynamo.node.client_ports import build_client_ports
 from dynamo.node.ops import Ops
 from dynamo.ops.greeting import greet, warn_of_doubts
-from dynamo.ops.problems.rules.snapshot import CertificateUse
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi
 
@@ -64,9 +61,7 @@ class Node(Service):
             self._build_servers()
             self.kernel.start()
             # Clients come last, because their requests need all other parts.
-            if is_supervised:
-                keep_note(self.config, self.view)
-            else:
+            if not is_supervised:
                 self.client_ports.open()
         except (CannotListenError, OSError) as error:
             why = str(error)
@@ -75,48 +70,25 @@ class Node(Service):
                 why += f"{remedy(error.errno).capitalize()}."
             raise DynamoError(why) from None
         if self.config.node.process == 0:  # It speaks for the host.
-            greet(self.config, asks_for_keys=self.features.asks_for_keys)
+            greet(self.config, asks_for_keys=self.features.access.asks_for_keys)
         self.features.start()
         self.self_check.start()
 
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:
         """Build the kernel and the features. Nothing runs yet."""
-        self.kernel = kernel = Kernel(self.config, self._env, self._seams, make_cluster)
-        self.features = Features(kernel, self._preparation)
-        kernel.cluster.view.left.addCallback(lambda _: self.on_left())
-        # Short names for the simulator and for tests.
-        storage, cluster, replica = kernel.storage, kernel.cluster, kernel.replica
-        self.coordinator, self.background = kernel.coordinator, kernel.background
-        self.engine, self.chunks, self.committer = storage.engine, storage.chunks, storage.committer
-        self.records, self.buckets, self.hybrid = storage.records, storage.buckets, storage.hybrid
-        self.node_state, self.layout_store = storage.node_state, storage.layout_store
-        self.merkle_index = storage.merkle_index
-        self.view, self.identity, self.protocol = cluster.view, cluster.identity, cluster.protocol
-        self.local, self.changing = replica.local, cluster.ring_changes
-        self.tombstone_responder, self.metrics = replica.tombstone_responder, kernel.env.metrics
-        self.changes, self.deliveries = self.features.changes, self.features.deliveries
-        self.access_setup, self.defaults = (
-            self.features.access.setup,
-            kernel.coordinator.buckets.defaults,
-        )
+        self.kernel = Kernel(self.config, self._env, self._seams, make_cluster)
+        self.features = Features(self.kernel, self._preparation)
+        self.kernel.cluster.view.left.addCallback(lambda _: self.on_left())
 
     def _build_servers(self) -> None:
         kernel, features, env = self.kernel, self.features, self._env
-        self._certificate = client_certificate(
-            self._preparation, env.reactor.seconds, env.wall_clock
-        )
-        self._ops = Ops(kernel, self.config, features, self._ending_certificates())
-        self.self_check, self.room_store = self._ops.self_check, self._ops.room_store
-        apps = (
-            *rest_apps(kernel.coordinator),
-            *features.routes(),
-            *self._ops.routes(),
-        )
-        apis = (*apps, OpenApi(apps, env.in_thread, features.access.security, MORE_ERRORS).app)
+        certificate = client_certificate(self._preparation, env.reactor.seconds, env.wall_clock)
+        self._ops = Ops(kernel, self.config, features, certificate)
+        self.self_check = self._ops.self_check
+        apps = (*rest_apps(kernel.coordinator), *features.routes(), *self._ops.routes())
+        apps = (*apps, OpenApi(apps, env.in_thread, features.access.security, MORE_ERRORS).app)
         s3 = None if self.config.listen.s3 is None else features.s3()
-        observers = env.metrics.request_answered, kernel.replica.admission.request_waited
-        sites = client_sites(self.config, kernel.limits, observers, features.access.gate, apis, s3)
-        self.client_ports = ClientPorts(env.reactor, sites, self._client_factory)
+        self.client_ports = build_client_ports(kernel, certificate, features.access.gate, apps, s3)
 
     def stopService(self) -> Deferred[None]:
         super().stopService()
@@ -150,25 +122,3 @@ class Node(Service):
         await self.kernel.stop(self.finish_clients())
         if not self._is_supervised:
             log.info("{node} has stopped", node=self.config.node.name)
-
-    def _ending_certificates(self) -> dict[CertificateUse, FileCertificate | IssuedCertificate]:
-        """Return the certificates that end one day. A derived one for members never does."""
-        found: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
-        if self._certificate is not None:
-            found["clients"] = self._certificate
-        if isinstance(self.kernel.cluster.tls, FileCertificate):
-            found["other nodes"] = self.kernel.cluster.tls
-        return found
-
-    def _client_factory(self, site: Site) -> Any:
-        if self._certificate is None:
-            return site
-        # Programs on this machine, such as health checks, may do without TLS. So may everybody if
-        # there is no access control. The node refuses the others in words.
-        return OptionalTls(
-            site,
-            self._certificate,
-            self._env.reactor,
-            lambda: self.config.tls.cert is None,
-            site.connections,
-        )

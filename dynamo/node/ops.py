@@ -8,6 +8,7 @@ from functools import partial
 from dynamo import __version__
 from dynamo.config import Config
 from dynamo.features.multicore.host_problems import HostProblems
+from dynamo.http.certificates import FileCertificate, IssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
@@ -25,24 +26,32 @@ from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.greeting import warnings
 from dynamo.ops.metrics.gauges import readings
 from dynamo.ops.problems.api import ProblemsApi
-from dynamo.ops.problems.examiner import Certificates, Examiner
+from dynamo.ops.problems.examiner import Examiner
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.room.store import RoomStore
 from dynamo.ops.room.watch import RoomWatch
 
 
 class Ops:
-    """The self-check, the streams of events and the metrics of one kernel with its features."""
+    """The self-check, the streams of events and the metrics of one kernel with its features.
+
+    `certificate` is the one that clients see.
+    """
 
     def __init__(
-        self, kernel: Kernel, config: Config, features: Features, certificates: Certificates
+        self,
+        kernel: Kernel,
+        config: Config,
+        features: Features,
+        certificate: FileCertificate | IssuedCertificate | None,
     ) -> None:
-        self._kernel, self._config, self._asks_for_keys = kernel, config, features.asks_for_keys
+        self._kernel, self._config = kernel, config
+        self._asks_for_keys = features.access.asks_for_keys
         env, storage, cluster = kernel.env, kernel.storage, kernel.cluster
         store = RoomStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
         room = RoomWatch(store, kernel.coordinator.totals, storage.buckets, storage.node_state)
-        examiner = Examiner(kernel, config, store, certificates, asks_for_keys=self._asks_for_keys)
+        examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)
         self.self_check = SelfCheck(
             kernel, examiner, room, features.processes, features.problem_sources
         )

@@ -26,7 +26,7 @@ class Store:
     def pass_days(self, days: int, free: int) -> None:
         self.days += days
         for node in self.cluster.up:
-            store = node.room_store
+            store = node.self_check.room.store
             store.disk.health.space = DiskSpace(100 * GB, free + RESERVE_BYTES)
             store.wall_clock = lambda: 1.8e9 + self.days * DAY
         self.cluster.pass_time(6)
@@ -79,4 +79,4 @@ def test_a_damaged_history_begins_anew() -> None:
     store = Store()
     store.pass_days(0, free=90 * GB)
     store.cluster.nodes["n2"].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
-    assert store.restart().room_store.history.samples == ()
+    assert store.restart().self_check.room.store.history.samples == ()

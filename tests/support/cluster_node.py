@@ -33,10 +33,10 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import SPEAKS
-from dynamo.node import Node
 from dynamo.sim.world.memory_chunks import MemoryChunks
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine
+from dynamo.sim.world.open_node import OpenNode
 from dynamo.sim.world.reactor import Reactor
 from tests.support.links import FarPeer
 
@@ -316,7 +316,7 @@ class LinkedCluster(ClusterParts):
         return view
 
 
-class TestNode(Node):
+class TestNode(OpenNode):
     """A process of a `TestCluster`.
 
     Its background tasks only do something when a test calls their `step`, unless the whole service

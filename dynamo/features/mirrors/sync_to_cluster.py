@@ -13,10 +13,10 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.config.schema import KEEP_S
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import Encryption, key_kind
-from dynamo.features.feed.rules.listening import KEEP_S
 from dynamo.features.mirrors.mismatches import (
     Difference,
     Mismatch,

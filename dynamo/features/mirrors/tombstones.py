@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import attrs
 
+from dynamo.config.schema import KEEP_S
 from dynamo.features.feed.rules.copies import is_deleted_since
-from dynamo.features.feed.rules.listening import KEEP_S, is_listened
+from dynamo.features.feed.rules.listening import is_listened
 from dynamo.features.mirrors.rules.offers import is_copied_delete
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.bucket_table import BucketTable

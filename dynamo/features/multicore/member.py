@@ -25,7 +25,7 @@ from dynamo.features.multicore.passing.receiver import RequestReceiver
 from dynamo.features.multicore.passing.sender import RequestSender
 from dynamo.features.multicore.ports import listen_shared
 from dynamo.features.multicore.supervisor_messages import Decoder, Start
-from dynamo.http.listening import ClientPorts
+from dynamo.http.client_ports import ClientPorts
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of
 from dynamo.kernel.storage.directory.identity import OutOfRing

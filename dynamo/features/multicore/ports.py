@@ -37,7 +37,7 @@ def claim(address: Address) -> socket.socket:
     return holder
 
 
-def listen_shared(reactor: Any, address: Address, factory: Any, backlog: int) -> Any:
+def listen_shared(reactor: Any, address: tuple[str, int], factory: Any, backlog: int) -> Any:
     """Listen beside the other processes of the host. The system spreads the connections."""
     try:
         with _socket(address) as listener:
@@ -47,11 +47,11 @@ def listen_shared(reactor: Any, address: Address, factory: Any, backlog: int) ->
             listener.setblocking(False)
             return reactor.adoptStreamPort(listener.fileno(), listener.family, factory)
     except OSError as error:
-        raise CannotListenError(address.host, address.port, error) from None
+        raise CannotListenError(*address, error) from None
 
 
-def _socket(address: Address) -> socket.socket:
-    made = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET)
+def _socket(address: tuple[str, int]) -> socket.socket:
+    made = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     return made
 

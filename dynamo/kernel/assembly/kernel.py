@@ -38,18 +38,10 @@ class Kernel:
     ) -> None:
         self.settings, self.env, self._seams = settings, env, seams
         given = settings, env, seams
-        self.limits = SharedLimits(
-            settings.limits,
-            env.reactor,
-            env.pauses,
-            env.wall_clock,
-            env.open_files,
-            seams.audit,
-            env.spool,
-        )
         self.storage = storage = StorageParts(*given, self._observe)
         self.cluster = cluster = make_cluster(*given, storage, self._trust_anew)
         self.replica = replica = ReplicaParts(*given, storage, cluster)
+        self.limits = SharedLimits(settings.limits, env, seams, replica.admission)
         self.coordinator = build_coordinator(*given, storage, cluster, replica, self.limits.clients)
         self.background = BackgroundTasks(
             settings, env, storage, cluster, replica, self.coordinator.buckets

@@ -7,21 +7,22 @@ whose memory is full of each other's chunks can still free it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
-from dynamo.http.browser_guard import Guard
+from dynamo.http.browser_guard import Guard, only_members
 from dynamo.http.connections import Connections
 from dynamo.http.errors import answer_error
 from dynamo.http.gate import Gate
 from dynamo.http.routes import ApiRoutes
-from dynamo.http.site import Audit, ErrorFormat, Observer, Site, Waited, site
-from dynamo.http.spool import Spool
+from dynamo.http.site import ErrorFormat, Site, site
+from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.assembly.seams import Seams
+from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
 from dynamo.runtime.memory_budget import MemoryBudget
-from dynamo.runtime.pause_detector import PauseDetector
-from dynamo.runtime.process_limits import OPEN_FILES, return_free_memory
+from dynamo.runtime.process_limits import return_free_memory
 
 PEERS_PART = 0.25
 """The part of the memory that is reserved for requests of peers."""
@@ -37,33 +38,22 @@ PEER_BODY_MAX = 64 * 1024 * 1024
 
 
 class SharedLimits:
-    """The budgets of one node. `open_files` is the number of files that its process may open.
+    """The budgets of one node, and the servers that keep to them.
 
-    `audit` is called with each answered request of a client. `spool` is None on a node without a
-    disk of its own, as in the simulator.
+    `admission` hears how long clients wait, and slows the background work down.
     """
 
     def __init__(
-        self,
-        limits: LimitsConfig,
-        reactor: Any,
-        pauses: PauseDetector,
-        wall_clock: Callable[[], float],
-        open_files: int = OPEN_FILES,
-        audit: Audit | None = None,
-        spool: Spool | None = None,
+        self, limits: LimitsConfig, env: Environment, seams: Seams, admission: AdmissionControl
     ) -> None:
-        self._limits = limits
-        self._audit, self._spool = audit, spool
-        self._reactor = reactor
-        self._pauses = pauses
-        self._wall_clock = wall_clock
+        self._limits, self._env, self._seams, self._admission = limits, env, seams, admission
+        reactor, open_files = env.reactor, env.open_files
         for_peers = int(limits.memory_bytes * PEERS_PART)
         kept = min(FILES_KEPT_MAX, open_files // 2)
         self.clients = MemoryBudget(
             reactor, limits.memory_bytes - for_peers, limits.request_timeout
         )
-        if spool is not None:
+        if env.spool is not None:
             self.clients.after_pauses = return_free_memory
         self.peers = MemoryBudget(reactor, for_peers, limits.request_timeout)
         self._connections = {
@@ -73,54 +63,46 @@ class SharedLimits:
 
     def serve_clients(
         self,
-        apis: Iterable[ApiRoutes],
-        observe: Observer,
-        foreground: Waited,
+        apps: Iterable[ApiRoutes],
         guard: Guard,
         gate: Gate | None = None,
         describe_error: ErrorFormat = answer_error,
     ) -> Site:
         """Return the server of a port for clients. All of them share memory and connections."""
-        body_max = self._limits.max_object_bytes + BODY_SLACK
-        told = observe, foreground, guard, gate, describe_error
-        return self._serve("api", self.clients, apis, body_max, *told)
-
-    def serve_peers(
-        self, api: ApiRoutes, observe: Observer, foreground: Waited, guard: Guard
-    ) -> Site:
-        """Return the server of the cluster port."""
-        return self._serve("cluster", self.peers, [api], PEER_BODY_MAX, observe, foreground, guard)
-
-    def _serve(
-        self,
-        port: str,
-        budget: MemoryBudget,
-        apis: Iterable[ApiRoutes],
-        body_limit: int,
-        observe: Observer,
-        foreground: Waited,
-        guard: Guard,
-        gate: Gate | None = None,
-        describe_error: ErrorFormat = answer_error,
-    ) -> Site:
-        return site(
-            *apis,
-            reactor=self._reactor,
-            wall_clock=self._wall_clock,
-            body_limit=body_limit,
-            silence=self._limits.silence_timeout,
-            idle=self._limits.idle_timeout,
-            observe=observe,
-            foreground=foreground,
-            audit=None if port == "cluster" else self._audit,
+        return self._serve(
+            apps,
             guard=guard,
             gate=gate,
             describe_error=describe_error,
-            budget=budget,
-            spool=None if port == "cluster" else self._spool,
-            connections=self._connections[port],
-            pauses=self._pauses,
-            for_peers=port == "cluster",
+            body_limit=self._limits.max_object_bytes + BODY_SLACK,
+            budget=self.clients,
+            connections=self._connections["api"],
+            audit=self._seams.audit,
+            spool=self._env.spool,
+        )
+
+    def serve_peers(self, app: ApiRoutes) -> Site:
+        """Return the server of the cluster port."""
+        return self._serve(
+            [app],
+            guard=only_members,
+            body_limit=PEER_BODY_MAX,
+            budget=self.peers,
+            connections=self._connections["cluster"],
+            for_peers=True,
+        )
+
+    def _serve(self, apps: Iterable[ApiRoutes], **of_port: Any) -> Site:
+        return site(
+            *apps,
+            reactor=self._env.reactor,
+            wall_clock=self._env.wall_clock,
+            pauses=self._env.pauses,
+            silence=self._limits.silence_timeout,
+            idle=self._limits.idle_timeout,
+            observe=self._env.metrics.request_answered,
+            foreground=self._admission.request_waited,
+            **of_port,
         )
 
     def readings(self) -> Iterable[Gauge]:

@@ -6,7 +6,6 @@ from typing import Any
 
 from twisted.internet.defer import maybeDeferred
 
-from dynamo.http.browser_guard import only_members
 from dynamo.http.listening import BACKLOG, finish_site, listen_alone
 from dynamo.http.optional_tls import OptionalTls
 from dynamo.kernel.assembly.cluster import ClusterParts
@@ -39,8 +38,7 @@ class PeerPort:
         api = PeerApi(
             replica.local, cluster.view, cluster.signer, env.wall_clock, seams.messages, fences
         )
-        observers = env.metrics.request_answered, replica.admission.request_waited
-        self.site = limits.serve_peers(api.app, *observers, only_members)
+        self.site = limits.serve_peers(api.app)
 
     def open(self) -> None:
         """Take requests. Raise `CannotListenError` if the port is in use."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 
 import attrs
 
@@ -46,14 +46,11 @@ UNREACHED_S = 2.5
 UDP_BLOCKED_S = 10.0
 """Seconds for which a member must have answered over TCP alone before that is reported."""
 
-Certificates = Mapping[CertificateUse, FileCertificate | IssuedCertificate]
-"""The certificates that a node shows and that end one day."""
-
 
 class Examiner:
     """Takes snapshots of one node, and remembers from one to the next how long things have lasted.
 
-    `asks_for_keys` is True if the node's clients need an access key.
+    `certificate` is the one that clients see. `asks_for_keys` is True if they need an access key.
     """
 
     def __init__(
@@ -61,12 +58,18 @@ class Examiner:
         kernel: Kernel,
         config: Config,
         room: RoomStore,
-        certificates: Certificates,
+        certificate: FileCertificate | IssuedCertificate | None,
         *,
         asks_for_keys: bool,
     ) -> None:
         self._kernel, self._config, self._room = kernel, config, room
-        self.certificates, self._asks_for_keys = certificates, asks_for_keys
+        self._asks_for_keys = asks_for_keys
+        self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
+        """The node's certificates that end one day. A derived one for members never does."""
+        if certificate is not None:
+            self.certificates["clients"] = certificate
+        if isinstance(kernel.cluster.tls, FileCertificate):
+            self.certificates["other nodes"] = kernel.cluster.tls
         self._clock, self._wall_clock = kernel.env.reactor, kernel.env.wall_clock
         self._disk, self._records = kernel.storage.disk, kernel.storage.records
         self._view, self._background = kernel.cluster.view, kernel.background

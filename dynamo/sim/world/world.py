@@ -31,10 +31,10 @@ from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.hosts import by_host, host_of, index_of, is_first, member_name
-from dynamo.node import Node
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.network import Machine, Network
+from dynamo.sim.world.open_node import OpenNode
 from dynamo.sim.world.reactor import Reactor, Threads, current
 from dynamo.sim.world.schedule import Schedule, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
@@ -62,7 +62,7 @@ class Host:
     config: Config
     """The configuration that the node reads when it starts."""
 
-    node: Node | None = None
+    node: OpenNode | None = None
     """The running node, or None."""
 
     reactor: Reactor | None = None
@@ -218,7 +218,7 @@ class World:
             wall_clock=host.wall,
             open_disk=host.drive.open,
         )
-        node = Node(start, env)
+        node = OpenNode(start, env)
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._left, name, node)
         self.trace.add(name, f"starts ({host.starts})")
@@ -235,7 +235,7 @@ class World:
             current[0] = ""
         return True
 
-    def _left(self, name: str, node: Node) -> None:
+    def _left(self, name: str, node: OpenNode) -> None:
         if self.hosts[name].node is node and node.running:
             self.stop(name)
 
@@ -297,7 +297,7 @@ class World:
         """Return the names of the running nodes."""
         return [name for name, host in self.hosts.items() if host.node is not None]
 
-    def node(self, name: str) -> Node:
+    def node(self, name: str) -> OpenNode:
         """Return the running node with this name."""
         node = self.hosts[name].node
         assert node is not None, f"{name} is not running"

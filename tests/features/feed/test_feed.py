@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from dynamo.config.schema import KEEP_S
 from dynamo.errors import BadRequest, NotOffered, NotReady
 from dynamo.features.feed.messages import FeedLook, FeedRead
 from dynamo.features.feed.reading import LOOKED_MAX, SETTLE_S
 from dynamo.features.feed.rules.changes import PositionExpired
-from dynamo.features.feed.rules.listening import KEEP_S
 from dynamo.features.feed.rules.position import Scope, decode_position
 from dynamo.features.feed.storage import logs
 from dynamo.kernel.model.bucket import BucketProperties

@@ -12,9 +12,6 @@ NOTIFICATION = "notification"
 REPLICATION = "replication"
 """Names of the bucket's documents with its webhooks, and with its copies in other stores."""
 
-KEEP_S = 7 * 86400.0
-"""Seconds for which a reader may stay away, unless the operator sets another time."""
-
 
 def listened_until_ms(properties: BucketProperties) -> int:
     """Return the time until which a reader may come back, 0 if there never was one."""
