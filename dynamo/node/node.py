@@ -19,11 +19,8 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.files import remedy
 from dynamo.log import make_logger
-from dynamo.node.client_ports import client_certificate
-from dynamo.node.features import MORE_ERRORS
-from dynamo.node.features import Features
-from dynamo.node.features import build_seams
-from dynamo.node.client_ports import build_client_ports
+from dynamo.node.client_ports import build_client_ports, client_certificate
+from dynamo.node.features import MORE_ERRORS, Features, build_seams
 from dynamo.node.ops import Ops
 from dynamo.ops.greeting import greet, warn_of_doubts
 from dynamo.rest.apps import rest_apps

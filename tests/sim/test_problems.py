@@ -53,8 +53,8 @@ def test_a_dead_node_is_reported_until_it_is_back() -> None:
 def test_a_problem_that_gets_worse_is_not_called_over() -> None:
     world = world_of()
     texts: list[str] = []
-    check = world.node("n1").self_check
-    check.tell = lambda notice: texts.append(notice.text)
+    journal = world.node("n1").kernel.env.journal
+    journal.tell = lambda notice: texts.append(notice.text)
     world.kill("n3")
     world.run_for(20)
     world.kill("n2")

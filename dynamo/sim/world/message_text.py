@@ -7,7 +7,6 @@ import zlib
 from dynamo.errors import DynamoError
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec
 from dynamo.kernel.gossip.swim.messages import KINDS
-from dynamo.node.messages import PEER_MESSAGES
 
 CLUSTER = "sim"
 """The name of every simulated cluster. These clusters have no secret, so the trace can show their
@@ -44,6 +43,9 @@ def stream_text(data: bytes) -> str:
 
 
 def _operations(body: bytes) -> str:
+    # Without a trace, the network also serves a kernel that has loaded no feature.
+    from dynamo.node.messages import PEER_MESSAGES
+
     try:
         _, ops = PEER_MESSAGES.requests.open(body)
     except DynamoError:
