@@ -14,7 +14,6 @@ WORDS = ("alive", "suspect", "dead", "left")
 """Every state that a member can be in. Each gets a metric, also if no member is in it."""
 
 
-
 def readings(kernel: Kernel) -> Iterable[Gauge]:
     """Yield the gauges of the store, the members, gossip, the background tasks and the ports."""
     records, engine, chunks = kernel.storage.records, kernel.storage.engine, kernel.storage.chunks
