@@ -22,7 +22,7 @@ from dynamo.features.conditions.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
 from dynamo.features.deliveries.http_client.client import HttpClients
-from dynamo.features.deliveries.http_client.own_ports import list_own_ports
+from dynamo.features.deliveries.http_client.own_ports import OwnPorts
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.api import ChangesApi
@@ -32,7 +32,6 @@ from dynamo.features.feed.rules.listening import is_listened
 from dynamo.features.feed.service import Feed
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
-from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.task import Lifecycle
 from dynamo.features.mirrors.api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
@@ -96,7 +95,8 @@ class Features:
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
         forwarded = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(forwarded.handlers())
-        kernel.background.add(_build_lifecycle(kernel, config))
+        day_s = config.lifecycle.day_seconds
+        kernel.background.add(Lifecycle(kernel.coordinator, kernel.storage.records, day_s))
         self.feed = _add_feed(kernel, config)
         self.changes = self.feed.reader
         self.acceptor = _add_conditions(kernel)
@@ -145,20 +145,6 @@ class Features:
         return build_s3(kernel, config, self.access, self.encryption, self.changes)
 
 
-def _build_lifecycle(kernel: Kernel, config: Config) -> Lifecycle:
-    storage, cluster = kernel.storage, kernel.cluster
-    day_ms = max(1, round(config.lifecycle.day_seconds * 1000))
-    return Lifecycle(
-        view=cluster.view,
-        records=storage.records,
-        buckets=storage.buckets,
-        expiry=FileExpiry(kernel.coordinator, day_ms, cluster.wall_ms),
-        copies=config.replication.n,
-        wall_ms=cluster.wall_ms,
-        day_ms=day_ms,
-    )
-
-
 def _add_feed(kernel: Kernel, config: Config) -> Feed:
     feed = Feed(kernel, config.events.keep_seconds)
     handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
@@ -186,8 +172,7 @@ def _add_deliveries(
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
     events, coordinator = config.events, kernel.coordinator
-    own_ports = partial(list_own_ports, config, kernel.cluster.view)
-    http = HttpClients(kernel.env.reactor, own_ports, config.proxies)
+    http = HttpClients(kernel.env.reactor, OwnPorts(config, kernel.cluster.view), config.proxies)
     webhooks = Webhooks(events.webhooks, http, kernel.cluster.wall_ms)
     mirrors = Mirrors(coordinator, encryption, http, events.keep_seconds)
     service = DeliveryService(coordinator, feed, http, (webhooks, mirrors), events.keep_seconds)

@@ -85,7 +85,7 @@ async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> No
     options = PrivateCertificate.loadPEM(issued.certificate + issued.key).options()
     server = reactor.listenSSL(0, Site(page), options, interface="127.0.0.1")
     own: list[tuple[str, int]] = []
-    http, port = HttpClients(reactor, lambda: own), server.getHost().port
+    http, port = HttpClients(reactor, own), server.getHost().port
     right, wrong = (client_authorities([each], "c").decode() for each in ("secret", "other"))
 
     def ask(host: str, ca: str, body: bytes = b""):

@@ -294,7 +294,8 @@ class DeliveryWorker:
     def _sent(self, result: object, sending: Deferred[None], changes: list[Change]) -> None:
         del self._work[sending]
         if not isinstance(result, Failure):
-            self._succeed(changes)
+            self._backlog.succeed(changes)
+            self._count_sent(len(changes))
         elif isinstance(result.value, FilesFailed):
             self._refuse(changes, result.value)
         elif not self._is_stopped:
@@ -305,10 +306,6 @@ class DeliveryWorker:
             if not room.called:
                 room.callback(None)
 
-    def _succeed(self, changes: list[Change]) -> None:
-        self._backlog.succeed(changes)
-        self._count_sent(len(changes))
-
     def _count_sent(self, count: int) -> None:
         progress = self._progress
         self._lost = (0, "")
@@ -316,6 +313,11 @@ class DeliveryWorker:
         progress.sent += count
         progress.last_success_ms, progress.failing_since_ms = self._wall_ms(), 0
         self._note_change()
+
+    def _count_failure(self, why: str) -> None:
+        self._scheduler.failed += 1
+        self._progress.failed += 1
+        self._progress.last_error, self._progress.last_error_ms = why, self._wall_ms()
 
     def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
         progress, backlog, why = self._progress, self._backlog, self._explain(error)
@@ -325,9 +327,7 @@ class DeliveryWorker:
             self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._room_aside()):
             progress.has_more_refused = self._has_forgotten = True
-        self._scheduler.failed += 1
-        progress.failed += 1
-        progress.last_error, progress.last_error_ms = why, self._wall_ms()
+        self._count_failure(why)
         since_ms = progress.failing_since_ms or progress.last_error_ms
         progress.failing_since_ms = since_ms if backlog.unrefused else 0
         if before != (backlog.keeping_back, backlog.unrefused, why):
@@ -342,9 +342,7 @@ class DeliveryWorker:
         is_down = isinstance(error, DeliveryFailed) and error.is_down
         before = (backlog.keeping_back, progress.failing_since_ms, progress.last_error)
         now, room = self._clock.seconds(), self._room_aside()
-        self._scheduler.failed += 1
-        progress.failed += 1
-        progress.last_error, progress.last_error_ms = why, self._wall_ms()
+        self._count_failure(why)
         if backlog.fail(changes, now, is_down=is_down, room=room) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
         if before != (backlog.keeping_back, progress.failing_since_ms, why):
@@ -419,13 +417,8 @@ class DeliveryWorker:
         if isinstance(error, DynamoError):
             return str(error)[:500]
         why = "This node had an unexpected error. Its log has the details."
-        if (
-            why
-            not in self._progress.last_error
-            + self._unreadable[1]
-            + self._lost[1]
-            + self._unaudited[1]
-        ):
+        troubles = (self._unreadable, self._lost, self._unaudited)
+        if why not in self._progress.last_error + "".join(text for _, text in troubles):
             log.failure("A delivery failed and is tried again", failure=Failure(error))
         return why
 

@@ -61,8 +61,6 @@ class FileExpiry:
     coordinator: Coordinator
     day_ms: int
     """Length of a day in milliseconds."""
-    wall_ms: Callable[[], int]
-    """The time that most members agree on, in milliseconds since the epoch."""
 
     async def expire_file(self, bucket: str, key: str) -> None:
         """Apply the rules of its bucket to all versions of a file."""
@@ -101,7 +99,7 @@ class FileExpiry:
         try:
             found = await self.coordinator.find_bucket(bucket)
             rules = decode_rules(found.properties.document(LIFECYCLE))
-            if is_given_up(rules, key, begun_ms, self.wall_ms(), self.day_ms):
+            if is_given_up(rules, key, begun_ms, self.coordinator.wall_ms(), self.day_ms):
                 await remove_upload(self.coordinator, bucket, key, upload_id)
         except NoSuchBucket:
             return
@@ -110,7 +108,7 @@ class FileExpiry:
         """Return the first version to change, as a read quorum knows them, or None."""
         properties, coordinator = bucket.properties, self.coordinator
         rules, versioning = decode_rules(properties.document(LIFECYCLE)), versioning_of(properties)
-        now_ms = self.wall_ms()
+        now_ms = self.coordinator.wall_ms()
 
         async def look(merge: MergedScan) -> _Change | None:
             review = FileReview(rules, versioning, now_ms, self.day_ms)

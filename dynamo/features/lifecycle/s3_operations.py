@@ -65,7 +65,6 @@ operations = Operations()
 
 @operations.route("GET /bucket?lifecycle", "GetLifecycleConfiguration")
 async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
-    """Return the rules of a bucket."""
     rules = decode_rules(read_configuration(call, LIFECYCLE))
     if not rules:
         raise S3Error(
@@ -79,7 +78,6 @@ async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?lifecycle", "PutLifecycleConfiguration")
 async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
-    """Replace the rules of a bucket."""
     call.access.require("configure", call.bucket)
     data = await read_document(store, call, _BYTES_MAX)
     root = parse(data, "LifecycleConfiguration", marks_max=RULES_MAX * _MARKS_OF_RULE)
@@ -100,7 +98,6 @@ async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket?lifecycle", "PutLifecycleConfiguration")
 async def delete_lifecycle(store: S3Store, call: S3Call) -> Answer:
-    """Delete the rules of a bucket."""
     await change_configuration(store, call, {LIFECYCLE: "", _TRANSITION_SIZE: ""})
     return Answer(204, [])
 

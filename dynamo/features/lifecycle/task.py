@@ -11,12 +11,12 @@ unfinished uploads is, because these end without a rule too.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Protocol
+from collections.abc import Awaitable
 
 import attrs
 
 from dynamo.errors import DynamoError
+from dynamo.features.lifecycle.expiry import FileExpiry
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
     FileReview,
@@ -26,10 +26,9 @@ from dynamo.features.lifecycle.rules import (
 )
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionOrder, versioning_of
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
@@ -43,18 +42,6 @@ STEP_RECORDS = 256
 """Records that one step looks at."""
 
 log = make_logger()
-
-
-class Expiry(Protocol):
-    """Deletes what the rules say, after a look at all owners."""
-
-    def expire_file(self, bucket: str, key: str) -> Awaitable[None]:
-        """Apply the rules of its bucket to all versions of a file."""
-
-    def abandon_upload(
-        self, bucket: str, key: str, upload_id: str, begun_ms: int
-    ) -> Awaitable[None]:
-        """Give up an upload that began at `begun_ms`, if it is still time for that."""
 
 
 @attrs.define
@@ -83,27 +70,23 @@ class Lifecycle(Task):
 
     name = "lifecycle"
 
-    view: ClusterView
+    coordinator: Coordinator
     records: RecordStore
-    buckets: BucketTable
-    expiry: Expiry
-    copies: int
-    """The number of copies of a file if its bucket does not say."""
-
-    wall_ms: Callable[[], int]
-    day_ms: int
-    """Length of a day in milliseconds."""
+    day_s: float
+    """Length of a day in seconds. Only tests change it."""
 
     done: int = 0
-    """Files and uploads that were handed to `expiry`."""
+    """Files and uploads that were handed to `FileExpiry`."""
 
     _next: dict[bytes, int] = attrs.field(factory=dict)
     """The time of the next look through each bucket, by bucket id."""
 
     _current: _Pass | None = None
+    _expiry: FileExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.idle_s = min(IDLE_MAX_S, self.day_ms / 1000 / LOOKS_A_DAY)
+        self._expiry = FileExpiry(self.coordinator, max(1, round(self.day_s * 1000)))
+        self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / LOOKS_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:
         """Return how many files and uploads were dealt with. How many are left is not known."""
@@ -116,7 +99,7 @@ class Lifecycle(Task):
         found = self._current
         if found is None:
             return False
-        present = self.buckets.by_id.get(found.bucket.bucket_id)
+        present = self.coordinator.buckets.table.by_id.get(found.bucket.bucket_id)
         if present is None or present.properties != found.bucket.properties:
             # The rules may have changed since this look through the bucket began.
             self._next.pop(found.bucket.bucket_id, None)
@@ -126,9 +109,9 @@ class Lifecycle(Task):
         if not has_more:
             self._current = None
         for key in files:
-            await self._try(self.expiry.expire_file(found.bucket.name, key))
+            await self._try(self._expiry.expire_file(found.bucket.name, key))
         for upload in uploads:
-            await self._try(self.expiry.abandon_upload(found.bucket.name, *upload))
+            await self._try(self._expiry.abandon_upload(found.bucket.name, *upload))
         return True
 
     async def _try(self, work: Awaitable[None]) -> None:
@@ -143,15 +126,15 @@ class Lifecycle(Task):
     def _choose(self) -> _Pass | None:
         """Return the next bucket to look through, None if it is too early for all.
 
-        It is the one that has waited longest, so that every bucket gets its turn.
+        It is the one that has waited longest, so that no bucket is left out.
         """
-        now_ms, known = self.wall_ms(), self.buckets.by_id
+        now_ms, known = self.coordinator.wall_ms(), self.coordinator.buckets.table.by_id
         for gone in self._next.keys() - known.keys():
             del self._next[gone]
         bucket_id = min(known, key=lambda each: self._next.get(each, 0), default=None)
         if bucket_id is None or self._next.get(bucket_id, 0) > now_ms:
             return None
-        self._next[bucket_id] = now_ms + self.day_ms // LOOKS_A_DAY
+        self._next[bucket_id] = now_ms + self._expiry.day_ms // LOOKS_A_DAY
         bucket = known[bucket_id]
         return _Pass(bucket, decode_rules(bucket.properties.document(LIFECYCLE)))
 
@@ -193,7 +176,9 @@ class Lifecycle(Task):
             found.review = None
             if self._is_responsible(found.bucket, version.key):
                 versioning = versioning_of(found.bucket.properties)
-                found.review = FileReview(found.rules, versioning, self.wall_ms(), self.day_ms)
+                found.review = FileReview(
+                    found.rules, versioning, self.coordinator.wall_ms(), self._expiry.day_ms
+                )
         if found.review is not None and found.review.review(version) is not None:
             found.is_due = True
         return ended
@@ -207,11 +192,14 @@ class Lifecycle(Task):
     def _is_to_give_up(self, found: _Pass, name: str, upload: tuple[str, str, int]) -> bool:
         """Return True if this node has to give up the upload to which a record belongs."""
         key, _, begun_ms = upload
-        is_due = is_given_up(found.rules, key, begun_ms, self.wall_ms(), self.day_ms)
+        is_due = is_given_up(
+            found.rules, key, begun_ms, self.coordinator.wall_ms(), self._expiry.day_ms
+        )
         return is_due and self._is_responsible(found.bucket, name)
 
     def _is_responsible(self, bucket: Bucket, key: str) -> bool:
         """Return True if this node is the first healthy owner of a key."""
-        ring, copies = self.view.ring, bucket.properties.n or self.copies
+        view = self.coordinator.view
+        ring, copies = view.ring, bucket.properties.n or self.coordinator.buckets.defaults.n
         owners = ring.ranking(ring.partition(bucket.bucket_id, key.encode()))[:copies]
-        return next(filter(self.view.is_healthy, owners), None) == self.view.name
+        return next(filter(view.is_healthy, owners), None) == view.name

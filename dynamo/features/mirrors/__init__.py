@@ -12,6 +12,7 @@ They are a `TargetKind` of `dynamo.features.deliveries`.
     mismatches             the ways in which a copy can differ
     fetch                  brings copies back whose originals are lost
     stored_state           what a mirror has sent and found
+    tombstones             the `TombstoneKeeper` for deletes that have come by offers
     rules/                 the configuration, offers, and when a copy may be the last one
     api, remotes_api       the routes; `s3_operations` has `?replication`
     verbs/                 `dynamo mirror` and `dynamo remote`

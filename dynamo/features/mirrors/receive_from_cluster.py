@@ -35,7 +35,12 @@ from dynamo.features.object_lock.rules import (
     why_locked,
 )
 from dynamo.features.quotas.service import BucketFull, excess
-from dynamo.features.s3.multipart.stored_parts import find_parts, join_chunks, remove_upload
+from dynamo.features.s3.multipart.stored_parts import (
+    find_parts,
+    find_upload_ids,
+    join_chunks,
+    remove_upload,
+)
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.http.request_body import BufferedBody
@@ -47,7 +52,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.notes import LOCKS, RETENTION
-from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker, split_marker
+from dynamo.kernel.model.formats.upload_names import list_key, make_upload_id, marker
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
 from dynamo.kernel.model.record import Context, Version
 from dynamo.runtime.byte_source import ByteSource
@@ -226,16 +231,8 @@ class OfferReceiver:
     async def _end_uploads(self, offer: Offer, sparing: str = "") -> str:
         """Remove the sender's uploads for a record. Return the id of one that ends in `sparing`."""
         coordinator, name = self.coordinator, self.bucket.name
-        page = await coordinator.list(
-            name,
-            prefix=marker(offer.key, ""),
-            delimiter="",
-            start_after="",
-            limit=UPLOADS_MAX,
-            options=STRICT,
-        )
         spared, own = "", _digest(self.request.site, offer.version_id)
-        for upload_id in (split_marker(entry.key)[1] for entry in page.objects):
+        for upload_id in await find_upload_ids(coordinator, name, offer.key, UPLOADS_MAX):
             if sparing and not spared and upload_id.endswith(sparing):
                 spared = upload_id
             elif own in upload_id:

@@ -81,12 +81,10 @@ class MirrorSender:
 
     @property
     def address(self) -> str:
-        """Return where the files go."""
         return f"{self.replicator.target.remote.url}/{self.replicator.mirror.bucket}"
 
     @property
     def batch_max(self) -> int:
-        """Return the most changes that `send` takes."""
         return self.replicator.batch_max
 
     @property
@@ -100,7 +98,7 @@ class MirrorSender:
 
     async def check(self) -> None:
         """Raise `DeliveryFailed` if the other bucket cannot be used. Notice if it was lost."""
-        await self._open()
+        await self._opening.run(self._take_up)
 
     def amend(self, status: DeliveryStatus) -> DeliveryStatus:
         """Return the state of the delivery with what the audit has found."""
@@ -128,11 +126,8 @@ class MirrorSender:
 
     # The start.
 
-    async def _open(self) -> None:
-        """Take up the findings, and note the time in which this side has sent nothing."""
-        await self._opening.run(self._take_up)
-
     async def _take_up(self) -> None:
+        """Take up the findings, and note the time in which this side has sent nothing."""
         replicator = self.replicator
         if not self._is_open:
             self._findings = await replicator.stored.load_findings()
@@ -189,7 +184,7 @@ class MirrorSender:
 
     async def send(self, changes: Sequence[Change]) -> None:
         """Return when the copies of these files are like their originals, or are held."""
-        await self._open()
+        await self.check()
         files = [
             WantedFile(each.key, each.time_ms, each.version, is_missed=each.order == _MISSED)
             for each in changes
@@ -208,11 +203,9 @@ class MirrorSender:
         guard = await replicator.make_guard(findings)
         found = await replicator.copy(files, task, guard, note_sent=self._read_back)
         decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
-        for at in range(0, len(decided), AT_ONCE):
-            some = decided[at : at + AT_ONCE]
-            done = await results_in_batches(self._carry_out(w, found[w.key], guard) for w in some)
-            for wanted, mismatch in zip(some, done, strict=True):
-                found[wanted.key] = mismatch or Mismatch("different", is_mended=True)
+        decisions = (self._carry_out(w, found[w.key], guard) for w in decided)
+        for wanted, left in zip(decided, await results_in_batches(decisions, AT_ONCE), strict=True):
+            found[wanted.key] = left or Mismatch("different", is_mended=True)
         findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))
         was_stopped, had_held = findings.is_stopped, bool(findings.held)
         for wanted in files:
@@ -275,7 +268,6 @@ class MirrorSender:
     # The audit.
 
     def hurry(self) -> None:
-        """Begin a round of the audit at full speed, unless a quick one is under way."""
         if self._hurried_ms is None:
             self._wants_round, self.audit_at = True, -inf
 
@@ -285,7 +277,7 @@ class MirrorSender:
 
     async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
         """Look at the next page of both listings. Return the files that have to be sent."""
-        await self._open()
+        await self.check()
         replicator, findings = self.replicator, self._findings
         now_ms, self.audit_at = replicator.coordinator.wall_ms(), inf
         if self._wants_round:

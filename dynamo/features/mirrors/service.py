@@ -55,7 +55,6 @@ class Mirrors:
 
     @property
     def at_once(self) -> Mapping[str, int]:
-        """Return the names of the remotes, each with the number of calls that may run at once."""
         return dict.fromkeys(self.remotes.all(), AT_ONCE)
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
@@ -89,7 +88,6 @@ class Mirrors:
         return mirror_problems(deliveries, now)
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> MirrorSender:
-        """Return the sender of a delivery."""
         for mirror in mirrors_of(bucket.properties):
             if self.delivery_of(bucket, mirror).id == delivery.id:
                 return MirrorSender(self.find_replicator(bucket, mirror))

@@ -135,17 +135,14 @@ class SourceBucket:
         if self.stored is not None:
             await self.stored.announce(stamp)
 
-    async def read_again(self, wanted: WantedFile, version_id: str) -> Original:
-        """Return the present state of one record, whatever the feed has reported."""
-        return await self.read_one(attrs.evolve(wanted, reported=None), version_id)
-
     def _describe(self, wanted: WantedFile, version_id: str, record: Record) -> Original:
         version, keeps_latest = _state_of(record), self.bucket.properties.conflicts == "latest"
         if record.versions:
             live = {(each.actor, each.counter) for each in record.versions}
             has_replaced = any(dot not in live for dot in record.context.items())
+            named = 0 if version_id == NULL else stamp_of(version_id)
             known = KnownState(
-                max(last_stamp(Record({}, record.versions)), _id_stamp(version_id)),
+                max(last_stamp(Record({}, record.versions)), named),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
             )
@@ -198,10 +195,6 @@ def _state_of(record: Record) -> Version:
 
 def _place(original: Original) -> int:
     return original.version.stamp if original.id == NULL else stamp_of(original.id)
-
-
-def _id_stamp(version_id: str) -> int:
-    return 0 if version_id == NULL else stamp_of(version_id)
 
 
 def _stamp(version: Version | None) -> int:

@@ -46,9 +46,8 @@ class StoredState:
     async def announce(self, stamp: int) -> None:
         """Return when it is stored that states up to this stamp may have been sent."""
         needed_ms = max(wall_ms_of(stamp), self.coordinator.wall_ms() - RENEW_MS)
-        if needed_ms <= self._announced_ms:
-            return
-        await self._announcing.run(self._save_announced, needed_ms)
+        if needed_ms > self._announced_ms:
+            await self._announcing.run(self._save_announced, needed_ms)
 
     async def _save_announced(self, needed_ms: int) -> None:
         if needed_ms > self._announced_ms:

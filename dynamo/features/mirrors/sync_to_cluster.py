@@ -168,7 +168,8 @@ class ClusterSync:
             return None
         if reply.verdict == "newer":
             # The newer copy may be that of a write which this node has not read yet.
-            old, state = state, await self.source.read_again(wanted, state.id)
+            unreported = attrs.evolve(wanted, reported=None)
+            old, state = state, await self.source.read_one(unreported, state.id)
             if state.version.place != old.version.place and state.version.stamp >= reply.stamp:
                 return _Resend(wanted, state)
             if not self._may_overrule(reply):

@@ -115,9 +115,7 @@ class S3Sync:
 
     async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
         """Bring the copies of these files up to date, or compare them. Return what differed."""
-        found: list[Mismatch | None] = []
-        for at in range(0, len(files), AT_ONCE):
-            found += await results_in_batches(map(self._copy_one, files[at : at + AT_ONCE]))
+        found = await results_in_batches(map(self._copy_one, files), AT_ONCE)
         return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
 
     async def _copy_one(self, wanted: WantedFile) -> Mismatch | None:

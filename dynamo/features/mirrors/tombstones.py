@@ -7,7 +7,8 @@ import attrs
 from dynamo.config.schema import KEEP_S
 from dynamo.features.feed.rules.copies import is_deleted_since
 from dynamo.features.feed.rules.listening import is_listened
-from dynamo.features.mirrors.rules.offers import is_copied_delete
+from dynamo.features.mirrors.rules.offers import COPIED
+from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.bucket_table import BucketTable
 
@@ -21,6 +22,7 @@ class CopiedDeletes:
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
         """Return True for a recent delete by a mirror, unless the bucket's feed sets the time."""
         bucket = self.buckets.by_id.get(bucket_id)
-        if not is_copied_delete(tombstone) or (bucket and is_listened(bucket.properties, now_ms)):
+        is_copied = any(text_of(version.notes, COPIED) for version in tombstone.versions)
+        if not is_copied or (bucket and is_listened(bucket.properties, now_ms)):
             return False
         return is_deleted_since(key, tombstone, now_ms - int(KEEP_S * 1000))

@@ -114,7 +114,6 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket/key?retention", "GetObjectRetention", takes_version=True)
 async def get_retention(store: S3Store, call: S3Call) -> Answer:
-    """Return the retention of an object."""
     found, version = await find_allowed(store, call)
     _require_lock(found.bucket)
     retention = retention_of(version)

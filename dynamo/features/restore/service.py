@@ -9,7 +9,6 @@ from typing import Literal
 import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
-from twisted.internet.defer import Deferred, FirstError, gatherResults
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
 from dynamo.features.access.rights import RequestAccess, access_of, stored_rights
@@ -37,6 +36,7 @@ from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import Moment
+from dynamo.runtime.outcomes import all_results
 from dynamo.text.moments import timestamp
 
 LOOKED_MAX = 1000
@@ -136,11 +136,7 @@ class Restorer:
                     told.outcome, told.code, told.detail = "failed", error.code, str(error)
                     told.source, told.remarks = UNSET, []
 
-        workers = [Deferred.fromCoroutine(work()) for _ in range(AT_ONCE)]
-        try:
-            await gatherResults(workers, consumeErrors=True)
-        except FirstError as error:
-            error.subFailure.raiseException()
+        await all_results(work() for _ in range(AT_ONCE))
         return [told for _, told in planned], following
 
     async def _plan_next(

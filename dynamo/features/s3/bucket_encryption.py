@@ -28,7 +28,6 @@ operations = Operations()
 
 @operations.route("GET /bucket?encryption", "GetEncryptionConfiguration")
 async def get(store: S3Store, call: S3Call) -> Answer:
-    """Return the rule of a bucket."""
     algorithm = read_configuration(call, ENCRYPTION)
     blocked = read_configuration(call, BLOCKED)
     if not algorithm and not blocked:

@@ -6,8 +6,8 @@ removes it for good, unless a lock protects it.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from xml.etree import ElementTree
 
 import attrs
@@ -33,9 +33,9 @@ from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.errors import Answer
 from dynamo.kernel.coordinator.client_left import require_recent_read
-from dynamo.kernel.coordinator.requests import STRICT, ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.conditions import with_guard
+from dynamo.kernel.model.conditions import Condition, with_guard
 from dynamo.kernel.model.formats.versions import NULL, can_lock, is_delete_marker, is_id
 from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.outcomes import results_in_batches
@@ -65,164 +65,137 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
     call.access.require("write", call.bucket, call.key)
     refuse_unsupported(call, heeded=HEADERS)
     expected, bypass = expected_by_headers(call), store.locks.may_bypass(call)
-    done = await _delete(store, call, call.key, call.version_id, expected, bypass=bypass)
+    done = await _Deletion(store, call, call.key, call.version_id, expected, bypass).run()
     headers = version_headers(done.marker_id or done.version_id)
     if done.marker_id:
         headers.append((b"X-Amz-Delete-Marker", b"true"))
     return Answer(204, headers)
 
 
-async def _delete(
-    store: S3Store,
-    call: S3Call,
-    key: str,
-    version_id: str,
-    expected: Expected | None,
-    *,
-    bypass: bool,
-) -> Deleted:
-    if expected is not None and expected.tells_of_content:
-        action = "GetObjectVersion" if version_id else "GetObject"
-        call.access.require(action, call.bucket, key)
-    if version_id:
-        return await _delete_version(store, call, key, version_id, expected, bypass=bypass)
-    guard = call.access.guard_of(call.bucket, key)
-    try:
-        written = await store.coordinator.delete(
-            call.bucket,
-            key,
+@attrs.frozen
+class _Deletion:
+    """The delete of one object, or of the version with the id `version_id`."""
+
+    store: S3Store
+    call: S3Call
+    key: str
+    version_id: str
+    expected: Expected | None
+    bypass: bool
+    """True if the client may ignore weak locks, and asks for that."""
+
+    def run(self) -> Awaitable[Deleted]:
+        """Delete it. Raise `AccessDenied` if a condition tells more than the client may know."""
+        if self.expected is not None and self.expected.tells_of_content:
+            action = "GetObjectVersion" if self.version_id else "GetObject"
+            self.call.access.require(action, self.call.bucket, self.key)
+        return self._delete_version() if self.version_id else self._delete_object()
+
+    async def _delete_object(self) -> Deleted:
+        expected, guard = self.expected, self.call.access.guard_of(self.call.bucket, self.key)
+        condition = with_guard(None if expected is None else expected.judge, guard)
+        try:
+            written = await self._write(self.call.request.has_client_left, condition)
+        except Replaced:  # An earlier try deleted the object, and it was stored anew since.
+            return Deleted()
+        except NoSuchFile:
+            if expected is None or expected.etags is not None:
+                raise
+            # As on AWS, a size or a time is no reason to fail if there is nothing to delete.
+            if any(map(is_delete_marker, (await self._read()).record.versions)):
+                raise _not_as_expected() from None
+            return Deleted()
+        return Deleted(marker_id=written.version_id)
+
+    async def _delete_version(self) -> Deleted:
+        """Delete a version for good. Its content never changes, so a read can test a condition."""
+        call, coordinator, expected = self.call, self.store.coordinator, self.expected
+        if expected is not None and self._is_replaceable(call.known_bucket.properties):
+            raise not_implemented(
+                "A condition cannot name the version null, as writes replace it. Leave out the id."
+            )
+        attempt = read_attempt(call.request)
+        client_left = require_recent_read(coordinator.clock, call.request.has_client_left)
+        try:
+            found = await self._find_version()
+        except QuorumNotMet:
+            # Maybe nobody can ever read the version again. It goes unless it may have a lock.
+            if expected or can_lock((await coordinator.find_bucket(call.bucket)).properties):
+                raise
+            with suppress(Replaced):  # As in `_delete_object`.
+                await self._write(call.request.has_client_left)
+            return Deleted(self.version_id)
+        live = next(iter(found.record.siblings()), None)
+        if live is None:
+            return Deleted(self.version_id)
+        if expected is not None and (is_delete_marker(live) or expected.judge(live)):
+            raise _not_as_expected()
+        self.store.locks.require_unlocked(live, bypass=self.bypass)
+        with suppress(Replaced):
+            if expected is None and self._is_replaceable(found.bucket.properties):
+                # Nobody can lock this version. A write may replace it, and a late try of this
+                # request must not delete that one.
+                await self._write(client_left)
+            else:
+                await remove_version(
+                    coordinator,
+                    found,
+                    live,
+                    options=STRICT,
+                    attempt=attempt,
+                    client_left=client_left,
+                )
+        if is_delete_marker(live):
+            return Deleted(self.version_id, self.version_id)
+        if can_lock(found.bucket.properties):
+            await self._require_gone()
+        return Deleted(self.version_id)
+
+    async def _find_version(self) -> ReadResult:
+        """Read the version. Raise `QuorumNotMet` if it may be on a silent owner.
+
+        A listing may have shown a version that only one owner has, because its write is under way
+        or has failed. If the delete missed it, the version would come back.
+        """
+        found = await self._read()
+        owners = self.store.coordinator.replicas.quorum_for(found.bucket, STRICT, "read").n
+        if found.record.has_history() or self.version_id == NULL or len(found.replicas) >= owners:
+            return found
+        return await self._read(replace(STRICT, r=owners))
+
+    async def _require_gone(self) -> None:
+        """Raise `S3Error` if the version is still there, because a client locked it meanwhile."""
+        for version in (await self._read()).record.siblings():
+            self.store.locks.require_unlocked(version, bypass=self.bypass)
+            why = "The lock of this version was changed meanwhile. Try again."
+            raise S3Error(409, "OperationAborted", why)
+
+    def _is_replaceable(self, properties: BucketProperties) -> bool:
+        """Return True if a write can make another version with this id."""
+        return self.version_id == NULL and versioning_of(properties) != "Enabled"
+
+    def _read(self, options: RequestOptions = STRICT) -> Awaitable[ReadResult]:
+        get = self.store.coordinator.get
+        return get(self.call.bucket, self.key, options=options, version_id=self.version_id)
+
+    def _write(
+        self, client_left: Callable[[], bool], condition: Condition | None = None
+    ) -> Awaitable[WriteResult]:
+        return self.store.coordinator.delete(
+            self.call.bucket,
+            self.key,
             options=STRICT,
-            condition=with_guard(None if expected is None else expected.judge, guard),
-            attempt=read_attempt(call.request),
-            client_left=call.request.has_client_left,
+            version_id=self.version_id,
+            condition=condition,
+            attempt=read_attempt(self.call.request),
+            client_left=client_left,
         )
-    except Replaced:  # An earlier try deleted the object, and it was stored anew since.
-        return Deleted()
-    except NoSuchFile:
-        if expected is None or expected.etags is not None:
-            raise
-        # As on AWS, a size or a time is no reason to fail if there is nothing to delete.
-        found = await store.coordinator.get(call.bucket, key, options=STRICT)
-        if any(map(is_delete_marker, found.record.versions)):
-            raise _not_as_expected() from None
-        return Deleted()
-    return Deleted(marker_id=written.version_id)
-
-
-async def _delete_version(
-    store: S3Store,
-    call: S3Call,
-    key: str,
-    version_id: str,
-    expected: Expected | None,
-    *,
-    bypass: bool,
-) -> Deleted:
-    """Delete a version for good. Its content never changes, so a read can test a condition."""
-    if expected is not None and _is_replaceable(call.known_bucket.properties, version_id):
-        raise not_implemented(
-            "A condition cannot name the version null, as writes replace it. Leave out the id."
-        )
-    attempt = read_attempt(call.request)
-    client_left = require_recent_read(store.coordinator.clock, call.request.has_client_left)
-    try:
-        found = await _find_version(store, call.bucket, key, version_id)
-    except QuorumNotMet as error:
-        if expected is not None:
-            raise
-        return await _delete_unread(store, call, key, version_id, error)
-    live = found.record.siblings()
-    if not live:
-        return Deleted(version_id)
-    if expected is not None and (is_delete_marker(live[0]) or expected.judge(live[0])):
-        raise _not_as_expected()
-    store.locks.require_unlocked(live[0], bypass=bypass)
-    properties = found.bucket.properties
-    with suppress(Replaced):  # As in `_delete`.
-        if expected is None and _is_replaceable(properties, version_id):
-            # Nobody can lock this version. A write may replace it, and a late try of this request
-            # must not delete that one.
-            await store.coordinator.delete(
-                call.bucket,
-                key,
-                options=STRICT,
-                version_id=version_id,
-                attempt=attempt,
-                client_left=client_left,
-            )
-        else:
-            await remove_version(
-                store.coordinator,
-                found,
-                live[0],
-                options=STRICT,
-                attempt=attempt,
-                client_left=client_left,
-            )
-    if is_delete_marker(live[0]):
-        return Deleted(version_id, version_id)
-    if can_lock(properties):
-        await _require_gone(store, call.bucket, key, version_id, bypass=bypass)
-    return Deleted(version_id)
-
-
-async def _find_version(store: S3Store, bucket: str, key: str, version_id: str) -> ReadResult:
-    """Read a version that is to be deleted. Raise `QuorumNotMet` if it may be on a silent owner.
-
-    A listing may have shown a version that only one owner has, because its write is under way or
-    has failed. If the delete missed it, the version would come back.
-    """
-    get = partial(store.coordinator.get, bucket, key, version_id=version_id)
-    found = await get(options=STRICT)
-    owners = store.coordinator.replicas.quorum_for(found.bucket, STRICT, "read").n
-    if found.record.has_history() or version_id == NULL or len(found.replicas) >= owners:
-        return found
-    return await get(options=replace(STRICT, r=owners))
-
-
-def _is_replaceable(properties: BucketProperties, version_id: str) -> bool:
-    """Return True if a write can make another version with this id."""
-    return version_id == NULL and versioning_of(properties) != "Enabled"
 
 
 def _not_as_expected() -> PreconditionFailed:
     return PreconditionFailed(
         "The version is not as the request's condition expects, so it was not deleted."
     )
-
-
-async def _delete_unread(
-    store: S3Store, call: S3Call, key: str, version_id: str, error: QuorumNotMet
-) -> Deleted:
-    """Delete a version that cannot be read, because maybe nobody can ever read it again.
-
-    Raise `error`, which the read has met, if the version may have a lock.
-    """
-    bucket = await store.coordinator.find_bucket(call.bucket)
-    if can_lock(bucket.properties):
-        raise error
-    with suppress(Replaced):  # As in `_delete`.
-        await store.coordinator.delete(
-            call.bucket,
-            key,
-            options=STRICT,
-            version_id=version_id,
-            attempt=read_attempt(call.request),
-            client_left=call.request.has_client_left,
-        )
-    return Deleted(version_id)
-
-
-async def _require_gone(
-    store: S3Store, bucket: str, key: str, version_id: str, *, bypass: bool
-) -> None:
-    """Raise `S3Error` if a version is still there, because a client locked it during its delete."""
-    found = await store.coordinator.get(bucket, key, options=STRICT, version_id=version_id)
-    for version in found.record.siblings():
-        store.locks.require_unlocked(version, bypass=bypass)
-        raise S3Error(
-            409, "OperationAborted", "The lock of this version was changed meanwhile. Try again."
-        )
 
 
 @operations.route("POST /bucket?delete", "DeleteObject")
@@ -280,9 +253,9 @@ async def _delete_one(
         call.access.require(action, call.bucket, key)
         if named is not None and not is_id(version_id):  # An empty id does not mean "no id".
             raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-        done = await _delete(
-            store, call, key, version_id, expected_by_element(asked), bypass=bypass
-        )
+        done = await _Deletion(
+            store, call, key, version_id, expected_by_element(asked), bypass
+        ).run()
     except Exception as error:
         status, code = code_of(error)
         if code == "NoSuchBucket" or status == 500:

@@ -42,7 +42,6 @@ async def get_object_tags(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket/key?tagging", "PutObjectTagging", takes_version=True)
 async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
-    """Replace the tags of an object."""
     tags = await _read_body(store, call, OBJECT_TAGS_MAX)
     show_to_policy(call.request, {HEADER.encode(): tags.encode()})
     return await _change(store, call, tags, 200)
@@ -50,7 +49,6 @@ async def put_object_tags(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket/key?tagging", "DeleteObjectTagging", takes_version=True)
 async def delete_object_tags(store: S3Store, call: S3Call) -> Answer:
-    """Delete the tags of an object."""
     return await _change(store, call, "", 204)
 
 
@@ -62,7 +60,6 @@ async def _change(store: S3Store, call: S3Call, text: str, status: int) -> Answe
 
 @operations.route("GET /bucket?tagging", "GetBucketTagging")
 async def get_bucket_tags(store: S3Store, call: S3Call) -> Answer:
-    """Return the tags of a bucket."""
     tags = read_configuration(call, TAGS)
     if not tags:
         raise S3Error(404, "NoSuchTagSet", "The TagSet does not exist")
@@ -71,7 +68,6 @@ async def get_bucket_tags(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?tagging", "PutBucketTagging")
 async def put_bucket_tags(store: S3Store, call: S3Call) -> Answer:
-    """Replace the tags of a bucket."""
     tags = await _read_body(store, call, BUCKET_TAGS_MAX)
     await change_configuration(store, call, {TAGS: tags})
     return Answer(204, [])
@@ -79,7 +75,6 @@ async def put_bucket_tags(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket?tagging", "PutBucketTagging")
 async def delete_bucket_tags(store: S3Store, call: S3Call) -> Answer:
-    """Delete the tags of a bucket."""
     await change_configuration(store, call, {TAGS: ""})
     return Answer(204, [])
 

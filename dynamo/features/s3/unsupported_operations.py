@@ -70,7 +70,7 @@ def refuse_s3_control() -> Answer:
 @operations.route("GET /bucket?website", "GetBucketWebsite")
 async def get(store: S3Store, call: S3Call) -> Answer:
     """Tell that a feature is off."""
-    await _require_bucket(store, call)
+    call.access.require("configure", call.bucket)
     name = _setting(call)
     if name in _EMPTY:
         root, content = _EMPTY[name]
@@ -85,7 +85,7 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 @operations.route("PUT /bucket?requestPayment", "PutBucketRequestPayment")
 async def put(store: S3Store, call: S3Call) -> Answer:
     """Accept a setting that keeps a feature off, and refuse any other."""
-    await _require_bucket(store, call)
+    call.access.require("configure", call.bucket)
     name = _setting(call)
     root, content = _EMPTY[name]
     asked = parse(await read_document(store, call), root)
@@ -97,13 +97,8 @@ async def put(store: S3Store, call: S3Call) -> Answer:
 @operations.route("DELETE /bucket?website", "DeleteBucketWebsite")
 async def delete(store: S3Store, call: S3Call) -> Answer:
     """Do nothing, because no bucket has the setting that the client wants to delete."""
-    await _require_bucket(store, call)
-    return Answer(204, [])
-
-
-async def _require_bucket(store: S3Store, call: S3Call) -> None:
     call.access.require("configure", call.bucket)
-    await store.coordinator.find_bucket(call.bucket)
+    return Answer(204, [])
 
 
 def _setting(call: S3Call) -> str:

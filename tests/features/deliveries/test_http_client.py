@@ -26,7 +26,7 @@ class Scene:
     def __init__(self) -> None:
         self.time = GossipCluster()
         self.receiver, self.own = Receiver(self.time.network), []
-        self.http = HttpClients(self.time.clock, lambda: self.own)
+        self.http = HttpClients(self.time.clock, self.own)
         self.client = self.http.make_client(URL)
 
     def ask(self, method=b"POST", body=b"{}", **more):
@@ -198,12 +198,12 @@ def test_a_header_cannot_add_another(scene: Scene) -> None:
 @pytest.mark.parametrize("own", [IP, "receiver"])
 @pytest.mark.parametrize("host", [IP, "receiver", f"[::ffff:{IP}]"])
 def test_a_port_of_the_cluster_is_not_called_by_any_name(scene: Scene, own, host) -> None:
-    scene.own = [(own, PORT)]
+    scene.own[:] = [(own, PORT)]
     scene.client = scene.http.make_client(f"http://{host}:{PORT}/")
     with pytest.raises(DeliveryFailed, match="is a port of this cluster"):
         scene.ask()
     assert scene.receiver.connections == 0
-    scene.own = [(own, PORT + 1), ("10.0.0.1", PORT), ("0.0.0.0", PORT)]
+    scene.own[:] = [(own, PORT + 1), ("10.0.0.1", PORT), ("0.0.0.0", PORT)]
     assert scene.ask().status == 200
 
 

@@ -30,7 +30,7 @@ class Scene:
         self.proxy = ProxyServer(reactor, (IP, 443 if scheme == "https" else PORT))
         reactor.listenTCP(3128, self.proxy)
         proxies = Proxies.read({f"{scheme}_proxy": proxy})
-        self.http = HttpClients(self.time.clock, lambda: self.own, proxies)
+        self.http = HttpClients(self.time.clock, self.own, proxies)
         self.scheme = scheme
 
     def ask(self, host="far.example", body=b"{}", times=1):

@@ -48,23 +48,9 @@ class Expiring:
         texts = {LIFECYCLE: encode_rules(rules)}
         coordinator = self.cluster.nodes["n1"].coordinator
         self.cluster.run(coordinator.change_documents("b", lambda _: texts))
-        self.expiries = {
-            name: FileExpiry(node.coordinator, int(DAY_S * 1000), self.cluster.wall_ms)
-            for name, node in self.cluster.nodes.items()
-        }
-        self.tasks = {name: self._task(name) for name in self.cluster.names}
-
-    def _task(self, name: str) -> Lifecycle:
-        node = self.cluster.nodes[name]
-        return Lifecycle(
-            view=node.view,
-            records=node.records,
-            buckets=node.buckets,
-            expiry=self.expiries[name],
-            copies=3,
-            wall_ms=self.cluster.wall_ms,
-            day_ms=self.expiries[name].day_ms,
-        )
+        nodes = self.cluster.nodes.items()
+        self.expiries = {n: FileExpiry(node.coordinator, int(DAY_S * 1000)) for n, node in nodes}
+        self.tasks = {n: Lifecycle(node.coordinator, node.records, DAY_S) for n, node in nodes}
 
     def pass_days(self, days: float) -> None:
         """Let time pass, and let each node look through the bucket once."""
@@ -76,7 +62,7 @@ class Expiring:
     def expire(self, key: str, meanwhile: Callable[[], Awaitable[object]]) -> None:
         """Apply the rules to a file. Do something else right before the file is changed."""
         racing: Any = Racing(self.cluster.nodes["n1"].coordinator, meanwhile)
-        expiry = FileExpiry(racing, int(DAY_S * 1000), self.cluster.wall_ms)
+        expiry = FileExpiry(racing, int(DAY_S * 1000))
         self.cluster.run(expiry.expire_file("b", key))
 
     def delete_rules(self, at: str) -> None:
@@ -237,14 +223,14 @@ def test_every_bucket_gets_its_turn() -> None:
 
 
 class Racing:
-    """A coordinator or its writer. A client does something right before the writer writes."""
+    """A coordinator or its replicas. A client does something right before a write."""
 
     def __init__(self, real: Any, act: Callable[[], Awaitable[object]]) -> None:
         self._real, self._act = real, act
 
     @property
-    def writer(self) -> Racing:
-        return Racing(self._real.writer, self._act)
+    def replicas(self) -> Racing:
+        return Racing(self._real.replicas, self._act)
 
     async def write(self, order: WriteOrder) -> WriteResult:
         await self._act()
@@ -389,6 +375,8 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
     task, tried = world.tasks["n1"], list[str]()
 
     class Unreadable:
+        day_ms = int(DAY_S * 1000)
+
         async def expire_file(self, bucket: str, key: str) -> None:
             tried.append(key)
             raise QuorumNotMet("read", 1, 2)
@@ -397,7 +385,7 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
             self, bucket: str, key: str, upload_id: str, begun_ms: int
         ) -> None: ...
 
-    task.expiry = Unreadable()
+    task._expiry = Unreadable()
     for number in range(12):
         world.bucket.put(f"k{number}", b"x")
     world.cluster.pass_time(2 * DAY_S)

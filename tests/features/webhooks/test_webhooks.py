@@ -238,7 +238,7 @@ def test_a_member_refuses_a_webhook_at_a_port_that_the_sender_does_not_know(
     monkeypatch, port: int, path: str
 ) -> None:
     """The sender knows no `listen.admin` of others, no second address, and no proxy."""
-    monkeypatch.setattr("dynamo.node.features.list_own_ports", lambda config, view: ())
+    monkeypatch.setattr("dynamo.node.features.OwnPorts", lambda config, view: ())
     refusals = []
     refuse = browser_guard.BadRequest
     monkeypatch.setattr(browser_guard, "BadRequest", lambda *w: refusals.append(w[1]) or refuse(*w))

@@ -7,7 +7,7 @@ gives up on a target that is slow (`limits`).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Iterable, Mapping
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -53,14 +53,11 @@ _NO_PROXIES = Proxies()
 class HttpClients:
     """Makes the clients of all targets of a node.
 
-    `own_ports()` returns the host and the port of everything on which a member listens.
+    `own_ports` has the host and the port of everything on which a member listens (`OwnPorts`).
     """
 
     def __init__(
-        self,
-        reactor: Any,
-        own_ports: Callable[[], Iterable[tuple[str, int]]],
-        proxies: Proxies = _NO_PROXIES,
+        self, reactor: Any, own_ports: Iterable[tuple[str, int]], proxies: Proxies = _NO_PROXIES
     ) -> None:
         self.reactor, self.proxies = reactor, proxies
         self.tcp = TcpConnector(reactor, own_ports)

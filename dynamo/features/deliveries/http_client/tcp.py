@@ -6,7 +6,7 @@ connection goes to the very address that was checked.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Any
 
@@ -38,10 +38,10 @@ ADDRESSES_MAX = 4
 class TcpConnector:
     """Makes the TCP connections of all targets of a node.
 
-    `own_ports()` returns the host and the port of everything on which a member listens.
+    `own_ports` has the host and the port of everything on which a member listens (`OwnPorts`).
     """
 
-    def __init__(self, reactor: Any, own_ports: Callable[[], Iterable[tuple[str, int]]]) -> None:
+    def __init__(self, reactor: Any, own_ports: Iterable[tuple[str, int]]) -> None:
         self._reactor, self._own_ports = reactor, own_ports
         self._look_ups: dict[str, _LookUp] = {}
 
@@ -82,7 +82,7 @@ class TcpConnector:
 
     async def _find_listeners(self, port: int) -> list[IpAddress]:
         """Return the addresses at which members listen on a port."""
-        hosts = sorted({host for host, each in self._own_ports() if each == port})
+        hosts = sorted({host for host, each in self._own_ports if each == port})
         return [address for host in hosts for address in await self._resolve(host)]
 
     async def _resolve(self, host: str) -> list[IpAddress]:

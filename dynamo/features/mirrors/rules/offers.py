@@ -20,7 +20,7 @@ from dynamo.kernel.model.documents import Document, Documents, join_documents, t
 from dynamo.kernel.model.formats.notes import LOCKS, REMOVED
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.model.record import Version
 
 RESOURCE = "dynamo-mirror"
 """The sub-resource of a bucket at which it greets mirrors (GET), and takes their offers (POST)."""
@@ -234,11 +234,6 @@ def is_from(held: Version, site: str) -> bool:
 def is_echo(version: Version, offer: Offer, receiver: str) -> bool:
     """Return True if the site `receiver` has itself sent all that the offer of a version says."""
     return text_of(version.notes, COPIED) == _copied_text(receiver, _rank(version), offer)
-
-
-def is_copied_delete(tombstone: Record) -> bool:
-    """Return True if a mirror has made a tombstone. An older offer may then still be on its way."""
-    return any(text_of(version.notes, COPIED) for version in tombstone.versions)
 
 
 def _rank(version: Version) -> tuple[int, str, bool]:

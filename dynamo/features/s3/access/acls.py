@@ -40,7 +40,6 @@ operations = Operations()
 
 @operations.route("GET /bucket?acl", "GetBucketAcl")
 async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
-    """Return the ACL of a bucket."""
     call.access.require("GetBucketAcl", call.bucket)
     bucket = call.known_bucket
     rules = rules_of(bucket)
@@ -50,7 +49,6 @@ async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?acl", "PutBucketAcl")
 async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
-    """Replace the ACL of a bucket."""
     call.access.require("PutBucketAcl", call.bucket)
     owner = call.known_bucket.properties.owner
     await change_bucket_acl(store, call, await _requested(store, call, owner, owner))
@@ -116,7 +114,6 @@ def _require_no_block(rules: BucketRules, acl: Acl) -> None:
 
 @operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)
 async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
-    """Return the ACL of an object."""
     found, version = await find_allowed(store, call)
     rights, rules = stored_rights(version), rules_of(found.bucket)
     acl = None if rights is None or not rules.has_acls else rights.acl

@@ -84,7 +84,6 @@ async def admit_page(store: S3Store, call: S3Call, *, is_open: bool) -> None:
 
 @operations.route("GET /bucket?cors", "GetBucketCORS")
 async def get(store: S3Store, call: S3Call) -> Answer:
-    """Return the rules of a bucket."""
     rules = decode_rules(read_configuration(call, CORS))
     if not rules:
         raise S3Error(404, "NoSuchCORSConfiguration", "The bucket has no CORS rules.")
@@ -93,7 +92,6 @@ async def get(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?cors", "PutBucketCORS")
 async def put(store: S3Store, call: S3Call) -> Answer:
-    """Replace the rules of a bucket."""
     root = parse(await read_document(store, call), "CORSConfiguration")
     require_only(root, repeated=("CORSRule",))
     rules = [_read_rule(each) for each in root]
@@ -105,7 +103,6 @@ async def put(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket?cors", "PutBucketCORS")
 async def delete(store: S3Store, call: S3Call) -> Answer:
-    """Delete the rules of a bucket."""
     await change_configuration(store, call, {CORS: ""})
     return Answer(204, [])
 

@@ -86,7 +86,6 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket?policy", "DeleteBucketPolicy")
 async def delete_policy(store: S3Store, call: S3Call) -> Answer:
-    """Delete the policy of a bucket."""
     await change_configuration(store, call, {POLICY: ""})
     return Answer(204, [])
 
@@ -102,7 +101,6 @@ async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?publicAccessBlock", "GetBucketPublicAccessBlock")
 async def get_block(store: S3Store, call: S3Call) -> Answer:
-    """Return the public access block of a bucket."""
     text = read_configuration(call, BLOCK)
     if not text:
         raise S3Error(
@@ -115,7 +113,6 @@ async def get_block(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("PUT /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
 async def put_block(store: S3Store, call: S3Call) -> Answer:
-    """Replace the public access block of a bucket."""
     body = await read_document(store, call)
     root = parse(body, "PublicAccessBlockConfiguration")
     found = {}
@@ -131,7 +128,6 @@ async def put_block(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("DELETE /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
 async def delete_block(store: S3Store, call: S3Call) -> Answer:
-    """Delete the public access block of a bucket."""
     await change_configuration(store, call, {BLOCK: ""})
     return Answer(204, [])
 

@@ -26,7 +26,6 @@ from dynamo.features.s3.multipart.pending import (
     PendingUpload,
     find_upload,
     no_such_upload,
-    part_checksum,
     store_for_upload,
 )
 from dynamo.features.s3.multipart.rights import require_going_on
@@ -248,7 +247,8 @@ def _check_part(
 
 def _part_of(upload: PendingUpload, number: int, part: Version) -> Part:
     nonce = base64.b64decode(part.meta.get(NONCE_META, ""))
-    return Part(number, part.size, part_checksum(part.meta, upload.algorithm), nonce)
+    checksum = base64.b64decode(part.meta.get(CHECKSUM_MARK + upload.algorithm, ""))
+    return Part(number, part.size, checksum, nonce)
 
 
 def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) -> tuple[str, str]:

@@ -11,6 +11,7 @@ from dynamo.features.s3.encryption import encryption_headers, read_key
 from dynamo.features.s3.errors import invalid_request
 from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
 from dynamo.features.s3.multipart.rights import require_beginning
+from dynamo.features.s3.multipart.stored_parts import find_upload_ids
 from dynamo.features.s3.notes import read_notes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, stored_meta
@@ -20,7 +21,7 @@ from dynamo.features.s3.xml import element, xml_answer
 from dynamo.http.errors import Answer
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, Upload
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, split_marker
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker
 from dynamo.rest.parameters import read_attempt
 
 operations = Operations()
@@ -51,7 +52,9 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     unique = store.new_id() if attempt is None else attempt.write.hex()
     upload_id = make_upload_id(begun_ms, unique)
     if attempt is not None and not attempt.first:
-        upload_id = await _find_earlier_upload(store, call, unique) or upload_id
+        # All tries of a request share the end of the id.
+        begun = await find_upload_ids(store.coordinator, call.bucket, call.key, REPEATS_MAX)
+        upload_id = next((each for each in begun if each.endswith(unique)), upload_id)
     written = await store.coordinator.put(
         call.bucket,
         marker(call.key, upload_id),
@@ -72,23 +75,6 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     assert written.version is not None
     answer.headers.extend(encryption_headers(call, written.version))
     return answer
-
-
-async def _find_earlier_upload(store: S3Store, call: S3Call, unique: str) -> str | None:
-    """Return the id of the upload that an earlier try of this request has begun, or None.
-
-    `unique` is the end of the id. All tries of a request share it.
-    """
-    page = await store.coordinator.list(
-        call.bucket,
-        prefix=marker(call.key, ""),
-        delimiter="",
-        start_after="",
-        limit=REPEATS_MAX,
-        options=STRICT,
-    )
-    ids = (split_marker(entry.key)[1] for entry in page.objects)
-    return next((upload_id for upload_id in ids if upload_id.endswith(unique)), None)
 
 
 def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import AsyncIterator
 
 import attrs
@@ -14,7 +13,7 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
 from dynamo.kernel.coordinator.client_left import to_the_end
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
-from dynamo.kernel.model.formats.metadata import CHECKSUM_MARK, HIDDEN_MARK
+from dynamo.kernel.model.formats.metadata import HIDDEN_MARK
 from dynamo.kernel.model.formats.upload_names import MARKERS, marker, parts_prefix, split_marker
 from dynamo.kernel.model.record import Version
 
@@ -64,11 +63,6 @@ def read_choice(stored: str | None) -> tuple[str, ChecksumType] | None:
         return None
     algorithm, _, kind = stored.partition(" ")
     return algorithm, "COMPOSITE" if kind == "COMPOSITE" else "FULL_OBJECT"
-
-
-def part_checksum(meta: dict[str, str], algorithm: str) -> bytes:
-    """Return the checksum of a part, which has the metadata `meta`."""
-    return base64.b64decode(meta.get(CHECKSUM_MARK + algorithm, ""))
 
 
 async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:

@@ -8,7 +8,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_left import to_the_end
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
-from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
+from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix, split_marker
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.outcomes import results_in_batches
 
@@ -42,6 +42,14 @@ async def find_parts(
             break
         start = page.next
     return found
+
+
+async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit: int) -> list[str]:
+    """Return the ids of up to `limit` unfinished uploads of one object."""
+    page = await coordinator.list(
+        bucket, prefix=marker(key, ""), delimiter="", start_after="", limit=limit, options=STRICT
+    )
+    return [split_marker(entry.key)[1] for entry in page.objects]
 
 
 def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
