@@ -142,7 +142,6 @@ class FileExists(CallersFault):
         super().__init__(
             f"Bucket {bucket!r} already has a file named {key!r}. POST /update/file/ replaces it."
         )
-        self.bucket, self.key = bucket, key
 
 
 class PreconditionFailed(CallersFault):
@@ -171,7 +170,6 @@ class NoSuchMember(CallersFault):
 
     def __init__(self, member: str) -> None:
         super().__init__(f"The ring has no member named {member!r}.")
-        self.member = member
 
 
 class Refused(CallersFault):
@@ -192,7 +190,6 @@ class TooLarge(CallersFault):
 
     def __init__(self, what: str, limit: int) -> None:
         super().__init__(f"The {what} is larger than the {limit} bytes this node accepts.")
-        self.what, self.limit = what, limit
 
 
 class TooManyVersions(CallersFault):
@@ -207,7 +204,6 @@ class TooManyVersions(CallersFault):
             "outdated contexts. Read the file and send the context of that answer with your write, "
             "which then replaces the versions you have read."
         )
-        self.count = count
 
 
 class NotOffered(CallersFault):

@@ -6,7 +6,8 @@
         '''Make an access key.'''
 
 The handler's name is that of the operation in generated clients, and its docstring is written for
-their users. `describe` returns the handler itself, so a request does not pass through it.
+their users. `query` is what it gives to `read_query`, and `body` what it gives to `read_json`.
+`describe` returns the handler itself, so a request does not pass through it.
 """
 
 from __future__ import annotations
@@ -50,20 +51,43 @@ class Returned:
     headers: Named = _NONE
 
 
+def _as_returned(answers: Mapping[int, type | Returned]) -> dict[int, Returned]:
+    return {
+        s: each if isinstance(each, Returned) else Returned(each) for s, each in answers.items()
+    }
+
+
 @attrs.frozen
 class RouteDescription:
-    """All that the URL map does not know of a route. `describe` explains the fields."""
+    """All that the URL map does not know of a route. It is a decorator, below `@app.route`."""
 
     tag: Tag
-    needs: str
-    answers: Mapping[int, Returned]
-    path: Named
-    query: Named
-    headers: Named
-    body: Body | None
-    errors: Sequence[type[DynamoError] | DynamoError]
-    error_headers: Mapping[int, Named]
-    has_head: bool
+
+    needs: str = "admin"
+    """The right that a client must have (`dynamo.http.gate`)."""
+
+    answers: Mapping[int, Returned] = attrs.field(converter=_as_returned, kw_only=True)
+    """By status. A type stands for its JSON."""
+
+    path: Named = _NONE
+    """The variables of the route other than `bucket` and `key`."""
+
+    query: Named = _NONE
+    headers: Named = _NONE
+    body: Body | None = None
+
+    errors: Sequence[type[DynamoError] | DynamoError] = ()
+    """Those that not every route has. A bucket in the path implies `NoSuchBucket`. For a class
+    without a fixed code, give an example of the error."""
+
+    error_headers: Mapping[int, Named] = MappingProxyType({})
+
+    has_head: bool = False
+    """True to list HEAD as an operation of its own."""
+
+    def __call__(self, handler: Handler) -> Handler:
+        setattr(handler, _ATTRIBUTE, self)  # Klein copies it to the endpoint.
+        return handler
 
     @property
     def is_for_browsers(self) -> bool:
@@ -71,46 +95,8 @@ class RouteDescription:
         return self.tag == "Forms"
 
 
-UNDESCRIBED = RouteDescription("Node", "admin", {200: Returned()}, {}, {}, {}, None, (), {}, False)
-
-
-def describe(
-    tag: Tag,
-    *,
-    needs: str = "admin",
-    answers: Mapping[int, type | Returned],
-    path: Named = _NONE,
-    query: Named = _NONE,
-    headers: Named = _NONE,
-    body: Body | None = None,
-    errors: Sequence[type[DynamoError] | DynamoError] = (),
-    error_headers: Mapping[int, Named] = MappingProxyType({}),
-    has_head: bool = False,
-) -> Callable[[Handler], Handler]:
-    """Return a decorator that describes a handler. Put it below `@app.route`.
-
-    `needs` is the right that a client must have (`dynamo.http.gate`).
-
-    `answers` are by status, and a type stands for its JSON. `path` has the variables of the route
-    other than `bucket` and `key`. `query` is what the handler gives to `read_query`, and `body`
-    what it gives to `read_json`. `has_head` lists HEAD as an operation of its own.
-
-    `errors` are those that not every route has. A bucket in the path implies `NoSuchBucket`. For a
-    class without a fixed code, give an example of the error. `error_headers` are by status.
-    """
-    responses = {
-        status: answer if isinstance(answer, Returned) else Returned(answer)
-        for status, answer in answers.items()
-    }
-    description = RouteDescription(
-        tag, needs, responses, path, query, headers, body, errors, error_headers, has_head
-    )
-
-    def decorate(handler: Handler) -> Handler:
-        setattr(handler, _ATTRIBUTE, description)  # Klein copies it to the endpoint.
-        return handler
-
-    return decorate
+describe = RouteDescription
+UNDESCRIBED = describe("Node", answers={200: Returned()})
 
 
 def description_of(endpoint: Callable[..., Any]) -> RouteDescription:

@@ -109,14 +109,6 @@ class _FirstByte(Protocol):
         """Return None, because a silent client has no request."""
         return None
 
-    def give_up(self) -> None:
-        """Break off the connection."""
-        self.abort()
-
-    def close_when_done(self) -> None:
-        """Break off the connection."""
-        self.abort()
-
     def close_now(self) -> None:
         """Close the connection in this turn of the reactor."""
         if isinstance(self.transport, Connection):
@@ -129,6 +121,8 @@ class _FirstByte(Protocol):
         self._end_silence()
         transport: Any = self.transport
         transport.abortConnection()
+
+    give_up = close_when_done = abort
 
     def _end_silence(self) -> None:
         self._listener.connections.remove(self)

@@ -8,9 +8,9 @@ They share the rest with S3 and with the routes of other features:
 
     client_rights           the questions that a handler can ask about its client
     parameters, json_body   the query, the key for retries, and bodies in JSON
-    write_headers           the headers of a write: stored (`metadata`), checked or refused
-    digests, digest_headers the check of a body against what its client has sent
-    conditional_requests    `If-Match` and its relatives; `write_conditions` for those of writes
+    write_headers           the headers of a write: stored, checked or refused
+    digests                 the check of a body against what its client has sent
+    conditional_requests    `If-Match` and its relatives, for reads and writes
     contexts                the causal context of a file, as a token
     object_response, ranges the answer to a GET of a file
 """

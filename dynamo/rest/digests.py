@@ -1,24 +1,42 @@
 """The check of a body against the digests that its client has sent.
 
-Each API reads its own headers into `Claim`s. The check fails while the last bytes are read, so the
-reader stores nothing.
+The check fails while the last bytes are read, so the reader stores nothing. `check_digests` reads
+the headers of the forms and of `/v1`. S3 reads its own into `Claim`s.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred
 
+from dynamo.errors import BadRequest
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Run
 
 LARGE_BYTES = 128 * 1024
 """The digests of a piece with at least this many bytes are worth another thread."""
+
+UNSIGNED = b"UNSIGNED-PAYLOAD"
+"""Stands in X-Amz-Content-SHA256 in place of a digest."""
+
+_DIGEST = re.compile(r"\s*([A-Za-z0-9-]+)=(:?)([A-Za-z0-9+/=]*)\2\s*")
+_SIZES = {"md5": 16, "sha256": 32}
+_LISTED = {"md5": "md5", "sha-256": "sha256"}
+"""The algorithms by their names in a list of digests."""
+_PLAIN_DIGESTS = (
+    (b"content-md5", "md5", False),
+    (b"x-dynamo-sha256", "sha256", True),
+    (b"x-amz-content-sha256", "sha256", True),
+    (b"x-amz-checksum-sha256", "sha256", False),
+)
+_DIGEST_LISTS = (b"content-digest", b"repr-digest", b"digest")
+_DIGEST_HEADERS = frozenset((*(name for name, _, _ in _PLAIN_DIGESTS), *_DIGEST_LISTS))
 
 
 class Checksum(Protocol):
@@ -103,3 +121,82 @@ def decode_digest(text: bytes | str, size: int, *, is_hex: bool = False) -> byte
     except ValueError:
         return None
     return digest if len(digest) == size else None
+
+
+def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
+    """Return a body that fails at its end unless it has the SHA-256 that the client has signed."""
+    name = b"x-amz-content-sha256"
+    text = fields.get(name, UNSIGNED)
+    if text == UNSIGNED:
+        return body
+    return CheckedBody(body, [Claim("sha256", _decode(text, True, "sha256", name), _not_signed)])
+
+
+def check_digests(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
+    """Return a body that fails at its end unless it has the digests that these headers name.
+
+    Raise `BadRequest` if two headers contradict.
+    """
+    if _DIGEST_HEADERS.isdisjoint(fields):
+        return body
+    sent: dict[str, bytes] = {}
+    for name, algorithm, from_hex in _PLAIN_DIGESTS:
+        text = fields.get(name)
+        if text is not None and text != UNSIGNED:
+            _claim(sent, algorithm, _decode(text, from_hex, algorithm, name), name)
+    for name in _DIGEST_LISTS:
+        if name in fields:
+            _read_digest_list(sent, name, fields[name].decode("latin-1"))
+    return CheckedBody(body, [Claim(name, sent[name], _mismatch) for name in sorted(sent)])
+
+
+def _not_signed(claim: Claim, found: bytes) -> BadRequest:
+    return BadRequest(
+        "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
+    )
+
+
+def _mismatch(claim: Claim, found: bytes) -> BadRequest:
+    return BadRequest(
+        "digest_mismatch",
+        f"The body's {claim.algorithm.upper()} is {found.hex()}, "
+        f"but the request says {claim.digest.hex()}. Nothing was stored.",
+    )
+
+
+def _read_digest_list(claims: dict[str, bytes], name: bytes, text: str) -> None:
+    """Read a list of digests into `claims`.
+
+    The form is `sha-256=:BASE64:, md5=:BASE64:` (RFC 9530), or the same without colons (RFC 3230).
+    """
+    found = False
+    for item in text.split(","):
+        match = _DIGEST.fullmatch(item)
+        if match is not None and (algorithm := _LISTED.get(match[1].lower())):
+            found = True
+            data = _decode(match[3].encode(), False, algorithm, name)
+            _claim(claims, algorithm, data, name)
+    if not found:
+        raise BadRequest("bad_digest", f"{title_of(name)} has no sha-256 or md5 digest.")
+
+
+def _claim(claims: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
+    """Add the digest from the header `name` to `claims`. Raise `BadRequest` if it contradicts."""
+    if claims.setdefault(algorithm, digest) != digest:
+        raise BadRequest("digest_mismatch", f"{title_of(name)} contradicts another digest.")
+
+
+def _decode(text: bytes, from_hex: bool, algorithm: str, name: bytes) -> bytes:
+    size = _SIZES[algorithm]
+    digest = decode_digest(text, size, is_hex=from_hex)
+    if digest is None:
+        raise BadRequest(
+            "bad_digest", f"{title_of(name)} must be a digest of {size} bytes, encoded as text."
+        )
+    return digest
+
+
+def title_of(name: bytes) -> str:
+    """Return a header's name as people write it, such as Content-MD5."""
+    words = name.strip().decode("latin-1").title()
+    return words.replace("Md5", "MD5").replace("Sha256", "SHA256")

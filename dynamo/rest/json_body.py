@@ -37,18 +37,25 @@ _PLAIN_CHOICES: dict[type, list[str]] = {
 }
 
 
-async def read_json(request: Request, kind: type[T], bytes_max: int = BODY_BYTES_MAX) -> T:
+async def read_json(
+    request: Request,
+    kind: type[T],
+    bytes_max: int = BODY_BYTES_MAX,
+    *,
+    code: str = "bad_body",
+    what: str = "body",
+) -> T:
     """Decode the JSON body as a struct of type `kind`. An empty body has all defaults.
 
     Query parameters are refused. If they were ignored, `?cancel=true` would make a node leave.
     """
     read_query(request, NO_PARAMETERS)
     refuse_unheeded(request.head.fields)
-    data = await read_small(request, bytes_max)
+    data = await read_small(request, bytes_max, what)
     request.access.confirm()
     if data:
         require_json(request.head.fields)
-    return decode_body(data, kind)
+    return decode_body(data, kind, code)
 
 
 def decode_body(data: bytes, kind: type[T], code: str = "bad_body") -> T:

@@ -27,9 +27,9 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import OF_READS, evaluate, unquote_star
 from dynamo.rest.contexts import context_token
-from dynamo.rest.metadata import STORED
 from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
 from dynamo.rest.ranges import RangeNotSatisfiable, applies, parse_range
+from dynamo.rest.write_headers import STORED
 from dynamo.text.quantities import DAY_S
 
 UNTYPED = "application/octet-stream"

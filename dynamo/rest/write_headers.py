@@ -17,7 +17,7 @@ The headers of a part of a form follow the same rules.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 
 from dynamo.errors import BadRequest, NotOffered, TooLarge
@@ -25,16 +25,27 @@ from dynamo.http.description import Named, about
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.rest.digest_headers import check_digests, check_signed, title_of
-from dynamo.rest.metadata import STORED, read_meta
+from dynamo.kernel.model.formats.metadata import HTTP_MARK
+from dynamo.rest.conditional_requests import refuse_conditional_write
+from dynamo.rest.digests import check_digests, check_signed, title_of
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
-from dynamo.rest.write_conditions import refuse_conditional_write
 
 Fields = Mapping[bytes, bytes]
 """Header values by lower-case name."""
 
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
+
+STORED = {
+    b"cache-control": b"Cache-Control",
+    b"expires": b"Expires",
+    b"content-disposition": b"Content-Disposition",
+    b"content-encoding": b"Content-Encoding",
+    b"content-language": b"Content-Language",
+}
+"""Headers of HTTP that are stored with a file. Content-Type is stored apart."""
+
+CONTENT_ENCODING = ":content-encoding"
 
 _CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
@@ -187,3 +198,22 @@ def read_text(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         raise BadRequest("bad_header", "A header to be stored is not valid UTF-8.") from None
+
+
+def read_meta(
+    fields: Mapping[bytes, bytes], prefix: bytes, decode: Callable[[bytes], str]
+) -> tuple[dict[str, str], int]:
+    """Return the headers to store with a file, and the bytes of the client's own metadata.
+
+    The names of the client's own headers begin with `prefix`, which does not count. `decode` turns
+    a value into text.
+    """
+    meta: dict[str, str] = {}
+    own_bytes = 0
+    for name, value in fields.items():
+        if name.startswith(prefix):
+            meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
+            own_bytes += len(name) - len(prefix) + len(value)
+        elif name in STORED and value:
+            meta[HTTP_MARK + name.decode()] = decode(value)
+    return meta, own_bytes

@@ -32,12 +32,6 @@ class Run(Protocol):
     def __call__(self, call: Callable[[], T], /) -> Deferred[T]: ...
 
 
-class CallsFromThread(Protocol):
-    """The part of a reactor that is needed here."""
-
-    def callFromThread(self, call: Callable[..., Any], /, *args: Any) -> None: ...
-
-
 def run_here(call: Callable[[], T], /) -> Deferred[T]:
     """Run the call at once in the calling thread. This is the `Run` for tests and the simulator."""
     try:
@@ -49,7 +43,7 @@ def run_here(call: Callable[[], T], /) -> Deferred[T]:
 class WorkerThreads:
     """Up to `count` threads with one queue of calls. The method `run` is a `Run`."""
 
-    def __init__(self, reactor: CallsFromThread, name: str = "writer", count: int = 1) -> None:
+    def __init__(self, reactor: Any, name: str = "writer", count: int = 1) -> None:
         self._reactor = reactor
         self._name = name
         self._count = count
@@ -84,7 +78,7 @@ class WorkerThreads:
             if not self._threads:
                 self._stopped.callback(None)
         waiter: Deferred[None] = Deferred()
-        self._stopped.addCallback(_pass_on, waiter)
+        self._stopped.chainDeferred(waiter)
         return waiter
 
     def _work(self) -> None:
@@ -111,10 +105,7 @@ class WorkerThreads:
         while self._ended:
             answer, result = self._ended.popleft()
             self._open -= 1
-            if isinstance(result, Failure):
-                answer.errback(result)
-            else:
-                answer.callback(result)
+            answer.callback(result)  # A `Failure` goes to the errbacks.
 
     def _end(self, thread: threading.Thread) -> None:
         self._deliver()
@@ -123,7 +114,3 @@ class WorkerThreads:
         self._threads.remove(thread)
         if not self._threads:
             self._stopped.callback(None)
-
-
-def _pass_on(result: None, waiter: Deferred[None]) -> None:
-    waiter.callback(None)

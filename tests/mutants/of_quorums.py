@@ -141,7 +141,7 @@ MUTANTS = (
         ("I14",),
         (
             Edit(
-                "dynamo.rest.write_conditions:admit_condition",
+                "dynamo.rest.conditional_requests:admit_condition",
                 "write_condition(if_match, if_none_match, shown)",
                 "None",
             ),

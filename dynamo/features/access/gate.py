@@ -27,7 +27,7 @@ from dynamo.http.query import find_values
 from dynamo.http.request import Request
 from dynamo.http.request_body import StreamingBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Guard
@@ -111,23 +111,24 @@ class Gate:
         """
         if self.view.was_away():
             await self.view.catch_up()
+        self._identify(request, host_bucket, s3_action)
+
+    def _identify(self, request: Request, host_bucket: str | None, s3_action: str) -> Client:
+        """Return the client, and set its rights. One that is refused has those of nobody."""
         admitted = NOBODY
         try:
             client = self.credentials.identify(request, host_bucket)
-            self._admit(client, request)
+            if client.key_id is not None:
+                admit(request, client.key_id, self.key_share)
             admitted = client
         finally:
             request.access = LimitedAccess(self, admitted, request, s3_action)
+        return admitted
 
     async def find_file(self, bucket: str, key: str) -> Sequence[Version]:
         """Return the present versions of a file."""
-        found = await self.coordinator.get(bucket, key, options=RequestOptions(quorum="strict"))
+        found = await self.coordinator.get(bucket, key, options=STRICT)
         return found.record.siblings()
-
-    def _admit(self, client: Client, request: Request) -> None:
-        """Raise `Overloaded` if the clients of one key use too much of what all share."""
-        if client.key_id is not None:
-            admit(request, client.key_id, self.key_share)
 
     async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
         await self.view.catch_up()
@@ -148,12 +149,8 @@ class Gate:
 
     def _check_now(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         """Check a request by what this node knows. The result is as that of `check`."""
-        request.access = LimitedAccess(self, NOBODY, request)
         try:
-            client = self.credentials.identify(request)
-            self._admit(client, request)
-            request.access = LimitedAccess(self, client, request)
-            return self._check(client, request, arguments)
+            return self._check(self._identify(request, None, ""), request, arguments)
         except AccessDenied as denied:
             # Only after status 401 does a browser ask its user for another name and password.
             if denied.code != "access_denied" and request.description.is_for_browsers:

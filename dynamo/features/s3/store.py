@@ -19,8 +19,8 @@ from dynamo.kernel.model.formats.parts import etag_of as etag_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.metadata import CONTENT_ENCODING, read_meta
 from dynamo.rest.object_response import http_date
+from dynamo.rest.write_headers import CONTENT_ENCODING, read_meta
 from dynamo.runtime.worker_threads import Run, run_here
 
 META = b"x-amz-meta-"

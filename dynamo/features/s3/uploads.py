@@ -20,9 +20,8 @@ from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import etag_of
-from dynamo.rest.conditional_requests import OF_WRITES, quote_tags
+from dynamo.rest.conditional_requests import OF_WRITES, admit_condition, quote_tags
 from dynamo.rest.parameters import read_attempt
-from dynamo.rest.write_conditions import admit_condition
 from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"

@@ -16,7 +16,6 @@ from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.rest.client_rights import rights_of
 from dynamo.rest.forms.fields import refuse_query
-from dynamo.rest.metadata import CONTENT_ENCODING
 from dynamo.rest.object_response import (
     FOUND,
     READ_ERRORS,
@@ -27,6 +26,7 @@ from dynamo.rest.object_response import (
     serve_despite_replacement,
     serve_version,
 )
+from dynamo.rest.write_headers import CONTENT_ENCODING
 
 _OPTIONS = RequestOptions()
 _TYPES = mimetypes.MimeTypes()

@@ -26,7 +26,7 @@ from multipart import (
 from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.request import Request
 from dynamo.http.request_body import SMALL_READ, StreamingBody, read_all
-from dynamo.rest.digest_headers import check_signed
+from dynamo.rest.digests import check_signed
 from dynamo.rest.parameters import WRITE_OPTIONS, read_pairs
 from dynamo.rest.write_headers import FILE, read_small, refuse_unheeded
 from dynamo.runtime.byte_source import ByteSource

@@ -20,7 +20,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.rest.client_rights import rights_of
-from dynamo.rest.digest_headers import check_digests
+from dynamo.rest.digests import check_digests
 from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, refuse_query
 from dynamo.rest.forms.multipart import (
     Form,

@@ -10,7 +10,6 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
-from dynamo.http.browser_guard import require_json
 from dynamo.http.description import Returned, describe
 from dynamo.http.errors import Answer, json_answer
 from dynamo.http.request import Request
@@ -22,14 +21,12 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.client_rights import rights_of
-from dynamo.rest.json_body import decode_body
-from dynamo.rest.object_response import COORDINATOR, header_value
+from dynamo.rest.json_body import read_json
+from dynamo.rest.object_response import COORDINATOR, Headers, header_value
 from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
-from dynamo.rest.write_headers import read_small, refuse_unheeded
+from dynamo.rest.write_headers import refuse_unheeded
 from dynamo.text.moments import timestamp
 from dynamo.text.values import SIZE
-
-PROPERTIES_BYTES_MAX = 4096
 
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
 
@@ -143,12 +140,9 @@ class BucketsApi:
     async def put_bucket(self, request: Request, bucket: str) -> Answer:
         """Create a bucket, or change the properties that the body names."""
         name = decode_bucket(bucket)
-        read_query(request, NO_PARAMETERS)
-        refuse_unheeded(request.head.fields)
-        data = await read_small(request, PROPERTIES_BYTES_MAX, "bucket's properties")
-        if data:
-            require_json(request.head.fields)
-        sent = decode_body(data, _BucketChange, "bad_properties")
+        sent = await read_json(
+            request, _BucketChange, code="bad_properties", what="bucket's properties"
+        )
         properties = sent.apply_to(BucketProperties(owner=request.access.key_id))
 
         def has_left() -> bool:
@@ -163,7 +157,7 @@ class BucketsApi:
             attempt=read_attempt(request),
             client_left=has_left,
         )
-        headers = [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]
+        headers = _coordinated_by(node)
         return json_answer(_bucket_json(made), 201 if new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
@@ -191,7 +185,7 @@ class BucketsApi:
         node, _ = await self.coordinator.delete_bucket(
             name, attempt=read_attempt(request), client_left=request.has_client_left
         )
-        return Answer(204, [(b"X-Dynamo-Coordinator", header_value(host_of(node)))])
+        return Answer(204, _coordinated_by(node))
 
 
 def _bucket_json(bucket: Bucket) -> _Bucket:
@@ -212,3 +206,7 @@ def _bucket_json(bucket: Bucket) -> _Bucket:
 def _counted_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
     counted = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
     return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counted)
+
+
+def _coordinated_by(node: str) -> Headers:
+    return [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]

@@ -13,7 +13,6 @@ from dynamo.http.errors import Answer, answer_error, json_answer
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import WriteResult
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import node_of, short_names
 from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
@@ -21,6 +20,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
 from dynamo.rest.client_rights import rights_of
+from dynamo.rest.conditional_requests import read_condition
 from dynamo.rest.contexts import context_token, read_context
 from dynamo.rest.object_response import (
     FOUND,
@@ -48,7 +48,6 @@ from dynamo.rest.parameters import (
     read_query,
 )
 from dynamo.rest.v1.listing import ListingApi
-from dynamo.rest.write_conditions import read_condition
 from dynamo.rest.write_headers import (
     CONTEXT,
     CONTEXT_HEADERS,
@@ -137,9 +136,9 @@ class FilesApi:
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
-        version = written.version
+        version, nodes = written.version, node_headers(written.coordinator, written.replicas)
         assert version is not None, "a put makes a version"
-        headers = [(b"ETag", b'"%s"' % version.etag.encode()), *_written_headers(written)]
+        headers = [(b"ETag", b'"%s"' % version.etag.encode()), *nodes]
         return json_answer(_StoredFile(version.id, version.size, version.etag), 200, headers)
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
@@ -167,7 +166,7 @@ class FilesApi:
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
-        return Answer(204, _written_headers(written))
+        return Answer(204, list(node_headers(written.coordinator, written.replicas)))
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
     @describe(
@@ -237,10 +236,6 @@ class FilesApi:
     async def _context(self, request: Request, bucket: str, key: str) -> Context | None:
         token = request.header(b"x-dynamo-context")
         return None if token is None else await read_context(self.coordinator, token, bucket, key)
-
-
-def _written_headers(written: WriteResult) -> Headers:
-    return list(node_headers(written.coordinator, written.replicas))
 
 
 def _pick(live: tuple[Version, ...], wanted: str) -> Version:

@@ -26,7 +26,7 @@ from dynamo.kernel.model.record import RETRY_KEY_BYTES
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.node.messages import PEER_MESSAGES
-from dynamo.rest.write_conditions import write_condition
+from dynamo.rest.conditional_requests import write_condition
 from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 from dynamo.sim.world.history import etag_of
 from tests.kernel.rebalance.test_disk_recovery import refill

@@ -24,7 +24,7 @@ from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.replica.transfer import TELL_AGAIN_S, deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import ChunksDiscard
-from dynamo.rest.digest_headers import check_digests
+from dynamo.rest.digests import check_digests
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.cluster import Body, TestCluster, body_of
 from tests.support.disk import sweep_chunks

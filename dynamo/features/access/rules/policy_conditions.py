@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from operator import eq, ge, gt, le, lt
 from typing import Any, Literal
 
 import attrs
@@ -141,7 +142,7 @@ class Condition:
             return not any(_is_wide(_network(wanted)) for wanted in self.wanted)
         if self.key not in KEYS_OF_CLIENTS | KEYS_OF_NETWORKS:
             return False
-        signs = "$" if self.test is _equals else "$*?"
+        signs = "$" if self.test is eq else "$*?"
         return not any(sign in wanted for wanted in self.wanted for sign in signs)
 
 
@@ -241,10 +242,6 @@ def read_text(text: str, *, with_variables: bool) -> str:
         raise PolicyError(f"The policy has a variable that is not complete: {text!r}.") from None
 
 
-def _equals(wanted: str, value: str) -> bool:
-    return wanted == value
-
-
 def _equals_in_any_case(wanted: str, value: str) -> bool:
     return wanted.casefold() == value.casefold()
 
@@ -303,15 +300,15 @@ def _is_any(text: str) -> bool:
 
 
 COMPARISONS: Mapping[str, Callable[[float, float], bool]] = {
-    "Equals": lambda value, wanted: value == wanted,
-    "LessThan": lambda value, wanted: value < wanted,
-    "LessThanEquals": lambda value, wanted: value <= wanted,
-    "GreaterThan": lambda value, wanted: value > wanted,
-    "GreaterThanEquals": lambda value, wanted: value >= wanted,
+    "Equals": eq,
+    "LessThan": lt,
+    "LessThanEquals": le,
+    "GreaterThan": gt,
+    "GreaterThanEquals": ge,
 }
 
 OPERATORS: dict[str, tuple[Test, Callable[[str], bool]]] = {
-    "StringEquals": (_equals, _is_any),
+    "StringEquals": (eq, _is_any),
     "StringEqualsIgnoreCase": (_equals_in_any_case, _is_any),
     "StringLike": (matches_pattern, _is_any),
     **dict.fromkeys(("ArnEquals", "ArnLike"), (_matches_arn, _is_any)),
