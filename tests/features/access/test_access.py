@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from functools import wraps
+from functools import cache, wraps
 from types import SimpleNamespace
 from typing import Any
 
@@ -147,7 +147,7 @@ class LocalBuckets(BucketCoordinator):
     """Carries out changes on the table of one node, without other members."""
 
     def __init__(self, table: BucketTable) -> None:
-        self.buckets = table
+        self.table = table
         self.view = Alone()  # type: ignore[assignment]
         self._changes_made = 0
         self.elsewhere: dict[str, Bucket] = {}
@@ -156,14 +156,14 @@ class LocalBuckets(BucketCoordinator):
     async def find(self, name: str) -> Bucket:
         if name not in self.elsewhere:
             raise NoSuchBucket(name)
-        self.buckets._take(self.elsewhere[name])
+        self.table._take(self.elsewhere[name])
         return self.elsewhere[name]
 
     async def make(  # type: ignore[override]
         self, name: str, properties: BucketProperties, *, change: bool, **options: Any
     ) -> BucketClaimReply:
         self._changes_made += 1
-        known = self.buckets.get(name)
+        known = self.table.get(name)
         if known.is_there and not change:
             raise BucketExists(name)
         made = (
@@ -171,16 +171,28 @@ class LocalBuckets(BucketCoordinator):
             if known.is_there
             else known.create(self._changes_made, 0, properties)
         )
-        self.buckets._take(made)
+        self.table._take(made)
         return BucketClaimReply("n1", made, True)
 
     async def delete(self, name: str, **options: Any) -> BucketClaimReply:  # type: ignore[override]
         self._changes_made += 1
-        known = self.buckets.get(name)
+        known = self.table.get(name)
         if not known.is_there:
             raise NoSuchBucket(name)
-        self.buckets._take(known.delete(self._changes_made))
-        return BucketClaimReply("n1", self.buckets.get(name), False)
+        self.table._take(known.delete(self._changes_made))
+        return BucketClaimReply("n1", self.table.get(name), False)
+
+
+@cache
+def all_routes() -> ApiRoutes:
+    """Return an app with each route and its description, whose handlers answer 200."""
+    app = ApiRoutes()
+    for api in APIS:
+        for rule in api.app.url_map.iter_rules():  # type: ignore[attr-defined]
+            methods = sorted(set(rule.methods or ()) - {"HEAD"})
+            described = wraps(api.app.endpoints[rule.endpoint])(lambda *_, **__: Answer(200, []))
+            app.route(rule.rule, methods=methods, endpoint=f"{rule.rule} {methods}")(described)
+    return app
 
 
 class Node:
@@ -210,17 +222,9 @@ class Node:
 
     def serve(self, gate: Any) -> Client:
         """Return a client of a port with this gate."""
-        app = ApiRoutes()
-        for api in APIS:
-            for rule in api.app.url_map.iter_rules():  # type: ignore[attr-defined]
-                methods = sorted(set(rule.methods or ()) - {"HEAD"})
-                described = wraps(api.app.endpoints[rule.endpoint])(
-                    lambda *_, **__: Answer(200, [])
-                )
-                app.route(rule.rule, methods=methods, endpoint=f"{rule.rule} {methods}")(described)
         return self.connect(
             site(
-                app,
+                all_routes(),
                 reactor=self.clock,
                 wall_clock=self.clock.seconds,
                 body_limit=1000,
