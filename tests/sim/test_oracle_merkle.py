@@ -13,7 +13,7 @@ from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.sim.oracle.merkle import AGAIN_S, TreeChecks
-from dynamo.sim.world.memory_engine import MemoryView, Table
+from dynamo.sim.world.memory_tables import MemoryView, Table
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
 

@@ -15,8 +15,8 @@ from twisted.internet.task import Clock
 from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
 from dynamo.sim.world.disk import LATENCY_S, SimDisk, SimulatedDrive
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
-from dynamo.sim.world.disk_engine import StoreView
 from dynamo.sim.world.disk_timing import DiskLatency, Process
+from dynamo.sim.world.memory_tables import StoreView
 from tests.support.disk import now
 
 T = TypeVar("T")

@@ -24,9 +24,9 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.runtime.worker_threads import Run
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
-from dynamo.sim.world.disk_engine import Changes, DriveReader, SimEngine, Store, StoreView
 from dynamo.sim.world.disk_timing import DiskLatency, Process, Scheduler, SimPreloader, SimWriter
-from dynamo.sim.world.memory_engine import Table
+from dynamo.sim.world.memory_engine import SimEngine
+from dynamo.sim.world.memory_tables import Changes, DriveReader, Store, StoreView, Table
 
 LATENCY_S = (0.0002, 0.002)
 """Shortest and longest time that an operation usually takes, in seconds."""

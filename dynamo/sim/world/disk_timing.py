@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import NotReady
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.runtime.worker_threads import run_here
-from dynamo.sim.world.disk_engine import SimEngine
+from dynamo.sim.world.memory_engine import SimEngine
 
 WAKE_S = 0.0001
 """Longest time in seconds until a thread or the reactor notices new work."""

@@ -1,4 +1,4 @@
-"""The ordered store of a simulated machine: its tables, snapshots of them, and the engine.
+"""The tables of a simulated drive, their snapshots, and the changes of one commit.
 
 As in LMDB, a commit becomes visible at the moment at which it becomes durable. LMDB shows a
 transaction to readers only after the synchronous write of its meta page (`mdb_env_write_meta`). If
@@ -12,20 +12,99 @@ snapshots are open, because each one only saves the rows that the commit replace
 from __future__ import annotations
 
 import weakref
-from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterator
 
-from dynamo.errors import StorageFault, StorageFull
-from dynamo.kernel.storage.disk.engine import TABLES, Job
-from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
-from dynamo.sim.world.memory_engine import EverythingInMemory, MemoryTransaction, Table
+from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.engine import TABLES
+from dynamo.kernel.storage.disk.transaction import JournaledTransaction
 
 Changes = dict[str, dict[bytes, tuple[bytes | None, bytes | None]]]
 """The changes of a commit, by table and key: the old value and the new one. None means no value."""
 
 Rows = dict[bytes, bytes | None]
 """Values by key. None means no value."""
+
+
+class Table:
+    """The values of a table by key, and its keys in order."""
+
+    def __init__(self, values: dict[bytes, bytes] | None = None) -> None:
+        self.values = dict(values or {})
+        self.keys = sorted(self.values)
+        self.bytes_used = sum(len(k) + len(v) for k, v in self.values.items())
+
+    def copy(self) -> Table:
+        """Return an independent copy."""
+        other = Table()
+        other.values = dict(self.values)
+        other.keys = list(self.keys)
+        other.bytes_used = self.bytes_used
+        return other
+
+    def set(self, key: bytes, value: bytes | None) -> None:
+        """Store `value`, or delete the key if `value` is None."""
+        old = self.values.get(key)
+        if old is not None:
+            self.bytes_used -= len(key) + len(old)
+        if value is not None:
+            self.bytes_used += len(key) + len(value)
+            self.values[key] = value
+            if old is None:
+                insort(self.keys, key)
+        elif old is not None:
+            del self.values[key]
+            del self.keys[bisect_left(self.keys, key)]
+
+    def key_from(self, key: bytes, *, after: bool) -> bytes | None:
+        """Return the first key that is at least `key`, or greater if `after` is set."""
+        at = bisect_right(self.keys, key) if after else bisect_left(self.keys, key)
+        return self.keys[at] if at < len(self.keys) else None
+
+
+class MemoryTransaction(JournaledTransaction):
+    """The changes of one commit, kept apart from the tables until it ends."""
+
+    def __init__(self, tables: dict[str, Table]) -> None:
+        super().__init__()
+        self._tables = tables
+        self.changes: dict[str, dict[bytes, bytes | None]] = {table: {} for table in TABLES}
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        changes = self.changes[table]
+        return changes[key] if key in changes else self._tables[table].values.get(key)
+
+    def scan(
+        self, table: str, start: bytes, stop: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield keys like `View.scan`. Writes meanwhile do not disturb it."""
+        key = self._key_from(table, start, after=False)
+        while key is not None and (stop is None or key < stop):
+            value = self.get(table, key)
+            if value is not None:
+                yield key, value
+            key = self._key_from(table, key, after=True)
+
+    def growth(self) -> int:
+        """Return by how many bytes the tables will grow."""
+        total = 0
+        for table, changes in self.changes.items():
+            values = self._tables[table].values
+            for key, value in changes.items():
+                old = values.get(key)
+                total += 0 if value is None else len(key) + len(value)
+                total -= 0 if old is None else len(key) + len(old)
+        return total
+
+    def _key_from(self, table: str, key: bytes, *, after: bool) -> bytes | None:
+        changed = [k for k in self.changes[table] if k > key or (k == key and not after)]
+        stored = self._tables[table].key_from(key, after=after)
+        return min(changed if stored is None else [*changed, stored], default=None)
+
+    def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
+        old = self.get(table, key)
+        self.changes[table][key] = value
+        return old
 
 
 class Store:
@@ -145,89 +224,6 @@ class StoreView:
     def _check_open(self) -> None:
         if self.reader.closed:
             raise StorageFault("The store is closed.")
-
-
-class SimEngine(EverythingInMemory, DriveReader):
-    """The `Engine` of a node, which works on a `Store`.
-
-    `room` returns how many more bytes fit, or None if the drive is unlimited. If it returns a
-    negative number, only jobs that free space can be committed, and these only if `has_reserve()`.
-
-    After `hold`, a commit is only prepared. `settle` makes it visible and durable. Without `hold`,
-    this happens at once.
-    """
-
-    def __init__(
-        self,
-        store: Store,
-        room: Callable[[], int | None],
-        has_reserve: Callable[[], bool] = lambda: True,
-    ) -> None:
-        super().__init__()
-        self._store, self._has_reserve = store, has_reserve
-        self._room = room
-        self._holding = False
-        self.owed: dict[str, Rows] | None = None
-        """The changes of the prepared commit, or None."""
-
-    def view(self) -> StoreView:
-        """Return a snapshot of the last commit, valid until control returns to the reactor."""
-        if self.closed:
-            raise StorageFault("The store is closed.")
-        return self._store.view(self)
-
-    def snapshot(self) -> StoreView:
-        """Return a view, since these stay valid anyway."""
-        return self.view()
-
-    def commit(self, jobs: Sequence[Job]) -> list[Any]:
-        """Run the jobs in order in one transaction. Return their outcomes."""
-        if self.closed:
-            raise StorageFault("The store is closed.")
-        return commit_jobs(jobs, self._attempt)
-
-    def number(self) -> int:
-        """Return the number of the last commit."""
-        return self._store.number
-
-    def bytes_used(self) -> int:
-        """Return the bytes of all keys and values."""
-        return self._store.bytes_used()
-
-    def close(self) -> None:
-        """Close the store. Its snapshots can no longer be read."""
-        self.closed = True
-
-    def hold(self) -> None:
-        """Let the next commit wait for `settle`."""
-        self._holding = True
-
-    def settle(self) -> None:
-        """Publish the prepared commit, if there is one."""
-        self._holding = False
-        if self.owed is not None:
-            owed, self.owed = self.owed, None
-            self._store.publish(owed)
-
-    def _attempt(self, jobs: Sequence[Job]) -> list[Any]:
-        if self.owed is not None:
-            # This is the second commit in one call of the thread. The first one has returned, so it
-            # must be durable by now.
-            self.settle()
-            self.hold()
-        growing = not all(map(is_freeing, jobs))
-        room = self._room() if growing or not self._has_reserve() else None
-        if room is not None and room < 0:
-            raise StorageFull
-        transaction = MemoryTransaction(self._store.tables)
-        outcomes = [transaction.run(job) for job in jobs]
-        if room is not None and transaction.growth() > room:
-            raise StorageFull
-        if transaction.changed:
-            self.owed = transaction.changes
-            if not self._holding:
-                self.settle()
-        return outcomes
 
 
 def _told(tables: dict[str, Table], changes: dict[str, Rows]) -> Changes:
