@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,28 @@ def test_paths_in_backquotes_exist(page: str) -> None:
     text = (ROOT / page).read_text()
     for name in re.findall(r"`((?:bench|conf|docs|dynamo|tests)/[\w./-]+)`", text):
         assert (ROOT / name).exists(), name
+
+
+@cache
+def file_names() -> set[str]:
+    return {path.name for top in ("dynamo", "tests", "bench") for path in (ROOT / top).rglob("*.*")}
+
+
+@pytest.mark.parametrize("page", sorted(set(PAGES) - {"CHANGELOG.md"}))
+def test_modules_without_a_path_exist(page: str) -> None:
+    named = re.findall(r"`(\w+\.(?:py|js))`", (ROOT / page).read_text())
+    assert set(named) - file_names() <= {path.name for path in ROOT.iterdir()}
+
+
+@pytest.mark.parametrize("folder", ["docs", "docs/internals", "docs/decisions"])
+def test_an_index_leads_to_each_page(folder: str) -> None:
+    """A folder that has an index of its own is listed by that index."""
+    top = ROOT / folder
+    linked = {top / each for each in re.findall(r"\]\(([^)#:]+)", (top / "README.md").read_text())}
+    pages = set(top.glob("*.md")) - {top / "README.md"}
+    for below in filter(Path.is_dir, top.iterdir()):
+        pages |= set(below.glob("README.md")) or set(below.glob("*.md"))
+    assert pages - linked == set()
 
 
 def test_the_architecture_page_stays_short() -> None:

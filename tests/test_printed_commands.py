@@ -13,7 +13,7 @@ from dynamo.cli.root import root
 ROOT = Path(__file__).parent.parent
 SOURCES = (
     "README.md",
-    "docs/*.md",
+    "docs/**/*.md",
     "conf/**/*.*",
     "examples/*.*",
     "dynamo/**/*.py",
