@@ -55,7 +55,6 @@ class FeedResponder:
         return {FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)), FeedLook: self._look}
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
-        """Add the changes of a commit to the logs of their buckets."""
         logs.append_changes(txn, changes, self.clock.peek_ms())
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:

@@ -26,4 +26,4 @@ class Feed:
             storage.hybrid,
             clock,
         )
-        self.trimming = LogTrimming(storage.records, storage.buckets, keep_ms, clock)
+        self.trimming = LogTrimming(storage.records, keep_ms, clock)

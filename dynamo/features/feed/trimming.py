@@ -10,7 +10,6 @@ from dynamo.features.feed.storage import logs
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.membership.agreed_clock import AgreedClock
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -25,7 +24,6 @@ class LogTrimming(Task):
     name = "feeds"
 
     records: RecordStore
-    buckets: BucketTable
     keep_ms: int
     clock: AgreedClock
 
@@ -34,7 +32,7 @@ class LogTrimming(Task):
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
         """Return True if a reader may still have to learn of a delete from a member that is new."""
-        bucket = self.buckets.by_id.get(bucket_id)
+        bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None or not is_listened(bucket.properties, now_ms):
             return False
         return is_deleted_since(key, tombstone, now_ms - self.keep_ms)
@@ -58,9 +56,9 @@ class LogTrimming(Task):
         return rows
 
     def _has_ended(self, bucket_id: bytes, now_ms: int) -> bool:
-        bucket = self.buckets.by_id.get(bucket_id)
+        bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None:
-            return bucket_id in self.buckets.gone
+            return bucket_id in self.records.buckets.gone
         # A reader may have come before the news that somebody listens.
         had_reader = listened_until_ms(bucket.properties) > 0
         return had_reader and not is_listened(bucket.properties, now_ms)

@@ -45,12 +45,10 @@ class VersionCounter:
             restored_bytes.note_change(txn, file, version_id, old, new)
 
     def repeated_bytes(self, view: View) -> dict[bytes, int]:
-        """Return by bucket id the bytes of restored versions that count only once."""
         counted = version_counts.list_counted(view)
         return {each: restored_bytes.repeated_bytes(view, each) for each in counted}
 
     def hidden_records(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
-        """Return `BucketSizesReply.hidden`."""
         return tuple(
             (bucket_id, max(count.hidden, count.passed_hidden), count.passed is None)
             for bucket_id in version_counts.list_counted(view)

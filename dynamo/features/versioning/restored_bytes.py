@@ -9,15 +9,13 @@ each bucket has the sum of their bytes.
 from __future__ import annotations
 
 import struct
-from contextlib import suppress
 from hashlib import blake2b
 
-from dynamo.errors import Corrupt
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.features.versioning.version_counts import FileReader
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 
 _OF_BUCKET, _OF_ORIGIN = b"repeated:", b"origin:"
 _NUMBERS = struct.Struct(">qq")
@@ -62,10 +60,7 @@ def _live(record: Record) -> Version | None:
 
 def _read(view: View, row: bytes) -> tuple[int, int]:
     """Return the restored versions and the repeated bytes in a row. A corrupt one has none."""
-    with suppress(Corrupt):
-        if (held := read_fact(view, row)) is not None:
-            return _NUMBERS.unpack(held)
-    return 0, 0
+    return _NUMBERS.unpack(read_sound_fact(view, row) or bytes(_NUMBERS.size))
 
 
 def _write(txn: Transaction, row: bytes, count: int, repeated: int) -> None:

@@ -15,11 +15,10 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
-from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
 
@@ -74,11 +73,8 @@ class FileReader:
 
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
     """Return the count of a bucket, None if it has none."""
-    try:
-        held = read_fact(view, _ROW + bucket_id)
-    except Corrupt:
-        return None
-    return None if held is None else _decode(held)
+    held = read_sound_fact(view, _ROW + bucket_id)
+    return _decode(held) if held else None
 
 
 def list_counted(view: View) -> list[bytes]:

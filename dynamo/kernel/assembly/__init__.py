@@ -6,7 +6,7 @@ Each layer is built from those before it:
 2. `cluster.py`: gossip, the members and their ring, and the client for peers.
 3. `replica.py`: this node's copies, as peers and the coordinator ask for them.
 4. `coordinator.py`: the reads and writes of clients.
-5. `background_tasks.py`: handoff, repair, and moving data.
+5. `background.py`: handoff, repair, and moving data.
 6. `peer_port.py`: the port that other nodes talk to.
 
 `environment.py` has what comes from outside, such as the reactor and the disk. `seams.py` has the

@@ -53,12 +53,41 @@ class BackgroundTasks:
         self._moved_state: list[MovedState] = []
         self.admission = replica.admission
         self.runner = Runner(env.reactor, replica.admission, self)
-        context = RepairContext(cluster.view, storage.records, replica.tree_responder)
+        view, records, node_state = cluster.view, storage.records, storage.node_state
+        clock, tell, rng, repair = env.reactor, env.journal.tell, env.dice(), settings.repair
+        context = RepairContext(view, records, replica.tree_responder)
         # The tasks that compare partitions must not look more seldom than they are due.
-        look_s = min(1.0, settings.repair.interval / 4)
-        self._build_repair(settings, env, replica, context, bucket_changes, look_s)
-        self._build_rebalance(replica, context, look_s)
-        self._build_disk_care(settings, env, bucket_changes, look_s)
+        look_s = min(1.0, repair.interval / 4)
+
+        # Making the copies of a file equal, and forgetting deletes.
+        isolated = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
+        self.hinted_handoff = HintedHandoff(view, records, isolated, node_state, clock, tell)
+        new_owners = replica.read_dependencies.new_owners
+        self.anti_entropy = AntiEntropy(
+            context, repair.interval, look_s, clock, rng, new_owners, self._sources()
+        )
+        self.bucket_cleanup = BucketCleanup(records, isolated)
+        dice = Random(rng.randbytes(16))
+        self.tombstone_collector = TombstoneCollector(
+            view, records, clock, dice, cluster.agreed_clock, self._tombstone_keepers
+        )
+
+        # Bringing partitions to their owners, and taking them from others.
+        puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
+        self.disk_recovery = DiskRecovery(puller, node_state, look_s)
+        puller = PartitionPuller(context, RecoveryProgress(view.name), clock, self._sources(), True)
+        self.transfer = OwnershipTransfer(
+            puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies
+        )
+        self.cleanup = Cleanup(context, node_state, clock)
+
+        # Looking after this node's own disk.
+        self.index_maintenance = IndexMaintenance(records, look_s)
+        self.corruption_repair = mending = CorruptionRepair(
+            view, records, clock, bucket_changes.defaults, env.metrics, tell
+        )
+        rate, interval = repair.scrub_bytes_per_second, repair.scrub_interval
+        self.scrub = Scrubber(records, mending, clock, env.metrics, rate, interval)
 
     def add(
         self,
@@ -114,60 +143,6 @@ class BackgroundTasks:
         whys = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
         told = f"{self._cluster.view.name}: {' '.join(whys)}" if whys else ""
         return TransferReport(tuple(transfer.transfers(now)), progress, told)
-
-    def _build_repair(
-        self,
-        settings: Settings,
-        env: Environment,
-        replica: ReplicaParts,
-        context: RepairContext,
-        bucket_changes: BucketCoordinator,
-        look_s: float,
-    ) -> None:
-        """Build the tasks that make the copies of a file equal, and forget deletes."""
-        view, agreed_clock, clock = self._cluster.view, self._cluster.agreed_clock, self._clock
-        records, buckets, rng = self._storage.records, self._storage.buckets, env.dice()
-        isolated = IsolatedFiles(view, records, buckets, agreed_clock, bucket_changes)
-        self.hinted_handoff = HintedHandoff(
-            view, records, buckets, isolated, self._storage.node_state, clock, env.journal.tell
-        )
-        new_owners = replica.read_dependencies.new_owners
-        self.anti_entropy = AntiEntropy(
-            context, settings.repair.interval, look_s, clock, rng, new_owners, self._sources()
-        )
-        self.bucket_cleanup = BucketCleanup(records, buckets, isolated)
-        dice = Random(rng.randbytes(16))
-        self.tombstone_collector = TombstoneCollector(
-            view, records, buckets, clock, dice, agreed_clock, self._tombstone_keepers
-        )
-
-    def _build_rebalance(
-        self, replica: ReplicaParts, context: RepairContext, look_s: float
-    ) -> None:
-        """Build the tasks that bring partitions to their owners, and take them from others."""
-        cluster, node_state, clock = self._cluster, self._storage.node_state, self._clock
-        puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
-        self.disk_recovery = DiskRecovery(puller, node_state, look_s)
-        progress = RecoveryProgress(cluster.view.name)
-        self.transfer = OwnershipTransfer(
-            PartitionPuller(context, progress, clock, self._sources(), moves=True),
-            HintTransfer(context, clock),
-            cluster.view.layouts,
-            replica.read_dependencies,
-        )
-        self.cleanup = Cleanup(context, node_state, clock)
-
-    def _build_disk_care(
-        self, settings: Settings, env: Environment, bucket_changes: BucketCoordinator, look_s: float
-    ) -> None:
-        """Build the tasks that look after this node's own disk."""
-        view, records, clock = self._cluster.view, self._storage.records, self._clock
-        self.index_maintenance = IndexMaintenance(records, look_s)
-        self.corruption_repair = repair = CorruptionRepair(
-            view, records, clock, bucket_changes.defaults, env.metrics, env.journal.tell
-        )
-        rate, interval = settings.repair.scrub_bytes_per_second, settings.repair.scrub_interval
-        self.scrub = Scrubber(records, repair, clock, env.metrics, rate, interval)
 
     def _sources(self) -> StateSources:
         return StateSources(self._cluster.view, self._moved_state)

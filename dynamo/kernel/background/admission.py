@@ -291,7 +291,6 @@ class RateMeter:
         self._looks = deque([(now, count)])
 
     def add_count(self, now: float, count: int) -> None:
-        """Note that the count has reached this value."""
         looks = self._looks
         if len(looks) > 1 and now - looks[-2][0] < EVERY_S:
             looks.pop()

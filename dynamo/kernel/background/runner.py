@@ -153,7 +153,6 @@ class Runner:
         self._began = clock.seconds()
 
     def add(self, task: Task) -> TaskRun:
-        """Start a task, and return its state."""
         done, _ = task.progress() or (0, None)
         run = TaskRun(task, RateMeter(self._clock.seconds(), done), WorkEstimate(done))
         self._runs[task.name], task.runner = run, self
@@ -168,7 +167,6 @@ class Runner:
         self._wake_all("member_up" if liveness == "alive" else "member_down")
 
     def ring_changed(self) -> None:
-        """Wake the tasks that move data."""
         self._wake_all("ring")
 
     def _wake_all(self, reason: WakeUp) -> None:
@@ -243,7 +241,6 @@ class Runner:
             self._later(run, 0.0)
 
     def is_hurried(self, name: str) -> bool:
-        """Return True if an operator wants a task to end soon."""
         return self._runs[name].hurried
 
     def status(self, name: str) -> TaskStatus:

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -39,12 +38,11 @@ from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.storage.records import key_index, purge
-from dynamo.kernel.storage.records.key_index import IndexEntry
+from dynamo.kernel.storage.records import purge
+from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
 from dynamo.kernel.storage.records.purge import Shown
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.peer_messages import Inspect, InspectReply, Merge, TreeKeys, TreeKeysReply
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_outcomes, all_results
 
@@ -129,11 +127,10 @@ class Cleanup(Task):
     _leaves: int = LEAVES_AT_ONCE
 
     async def step(self) -> bool:
-        """Clean up a few keys. Return True if there is more to do now."""
-        records, began = self.context.records, self.clock.seconds()
+        began = self.clock.seconds()
         if not self._may_delete() or began < self._not_before:
             return False
-        if not records.merkle_index.check_copies(sorted(records.buckets.by_id)):
+        if not self.context.are_trees_current():
             return False
         if not self._work and not self._find():
             return False
@@ -156,7 +153,6 @@ class Cleanup(Task):
         return True
 
     def member_appeared(self, name: str) -> None:
-        """Try again at the next step, because a member has come up."""
         self._not_before = 0.0
 
     def progress(self) -> tuple[int, int | None]:
@@ -284,26 +280,16 @@ class Cleanup(Task):
 
         Also return the index key up to which all these lists are complete, or b"" for the end.
         """
-        op = peer_messages.TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
+        op = TreeKeys(work.copies, work.partition, tuple(leaves), work.after)
         told, ends = [], []
-        for owner, reply in zip(owners, await self._call(owners, op), strict=True):
-            if not isinstance(reply, peer_messages.TreeKeysReply):
-                raise PeerBroke(owner, "did not answer with keys")
+        replies = await all_results(self.context.ask(o, op, TreeKeysReply, "keys") for o in owners)
+        for owner, reply in zip(owners, replies, strict=True):
             if reply.last:
                 if reply.last <= work.after:
                     raise PeerBroke(owner, "sent the same keys twice")
                 ends.append(reply.last)
-            told.append(
-                {
-                    key_index.index_row(bucket_id, key): fingerprint
-                    for bucket_id, key, fingerprint in reply.keys
-                }
-            )
+            told.append({index_row(bucket_id, key): value for bucket_id, key, value in reply.keys})
         return told, min(ends, default=b"")
-
-    async def _call(self, owners: Sequence[str], op: PeerRequest) -> list[Any]:
-        """Send the same request to all owners. Return the replies, or raise the first error."""
-        return await all_results([self.context.view.replica(owner).call(op) for owner in owners])
 
     async def _show(
         self, mine: dict[bytes, IndexEntry], owners: Sequence[str], told: Sequence[dict[bytes, int]]
@@ -358,7 +344,7 @@ class Cleanup(Task):
                 record = records.read_owned_and_held(bucket_id, key)[0]
             except Corrupt:
                 return None
-            merge = peer_messages.Merge(bucket_id, key, record, latest)
+            merge = Merge(bucket_id, key, record, latest)
             await deliver_record(view, view.replica(owner), merge)
             self._sent += sum(version.size for version in record.versions)
             if not await self._holds(owner, bucket_id, key, record, latest):
@@ -372,13 +358,10 @@ class Cleanup(Task):
         self, owner: str, bucket_id: bytes, key: bytes, record: Record, latest: bool
     ) -> bool:
         """Return True if the owner's record contains everything that this one does."""
-        reply = await self.context.view.replica(owner).call(peer_messages.Inspect(bucket_id, key))
-        if not isinstance(reply, peer_messages.InspectReply):
-            raise PeerBroke(owner, "did not answer with a record")
+        reply = await self.context.ask(owner, Inspect(bucket_id, key), InspectReply, "a record")
         theirs = reply.owned
-        return theirs.has_history() and theirs.merge(
-            record.strip(), latest=latest
-        ).has_same_versions(theirs)
+        merged = theirs.merge(record.strip(), latest=latest)
+        return theirs.has_history() and merged.has_same_versions(theirs)
 
     async def _drop(self, shown: list[Shown]) -> int:
         """Delete the records that all owners have. Return how many had not changed meanwhile."""

@@ -21,7 +21,6 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
 from dynamo.kernel.replica.read_dependencies import is_given_up, is_there
-from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
@@ -73,7 +72,6 @@ class DiskRecovery(Task):
         self.puller.state.seconds_left = self.seconds_left
 
     async def step(self) -> bool:
-        """Copy a bounded piece. Return True if there is more to do now."""
         puller = self.puller
         if self.node_state.has_all_data or not puller.context.records.merkle_index.is_complete:
             return False
@@ -93,7 +91,6 @@ class DiskRecovery(Task):
         self._expected = None
 
     def member_appeared(self, peer: str) -> None:
-        """Ask a member at the next step, because it has come up."""
         self.puller.appeared(peer)
 
     def is_restoring(self) -> bool:
@@ -120,22 +117,13 @@ class DiskRecovery(Task):
         copy_counts = puller.context.copy_counts()
         if self._expected != (ring.version, copy_counts):
             self._expected = (ring.version, copy_counts)
-            puller.state.expect(self._pairs(copy_counts))
+            pairs_of = puller.context.pairs_of
+            puller.state.expect(
+                p for at in range(ring.partitions) for p in pairs_of(at, copy_counts)
+            )
             puller.state.sample(puller.clock.seconds())
             self._tell()
         return True
-
-    def _pairs(self, copy_counts: tuple[int, ...]) -> list[Pair]:
-        """Return one pair for each partition of this node and each of its other owners."""
-        ring, me = self.puller.context.view.ring, self.puller.context.view.name
-        return [
-            (partition, peer, copies)
-            for partition in range(ring.partitions)
-            for copies in copy_counts
-            if me in (owners := ring.owners(partition, copies))
-            for peer in owners
-            if peer != me
-        ]
 
     # What the log and operators are told.
 

@@ -92,7 +92,6 @@ class OwnershipTransfer(Task):
         self.puller.state.seconds_left = self.seconds_left
 
     async def step(self) -> bool:
-        """Copy a bounded piece. Return True if there is more to do now."""
         view = self.puller.context.view
         layout, coming = view.layout, view.second_ring
         if layout.stage != "coming" or coming is None:
@@ -122,7 +121,6 @@ class OwnershipTransfer(Task):
         return False
 
     def member_appeared(self, name: str) -> None:
-        """Ask a member at the next step, because it has come up."""
         self.puller.appeared(name)
         self.hint_transfer.member_appeared()
         if self._layout.knows(name) and self.layouts.acked_layout(name) < self._layout.version:

@@ -25,14 +25,14 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, Defer
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import DynamoError, PeerBroke, StorageFull
+from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.transfer import fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import MOVING_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.peer_messages import TreeRoots
 from dynamo.log import make_logger
 from dynamo.text.phrases import spoken_size
 
@@ -163,8 +163,7 @@ class PartitionPuller:
 
         If not, all keys are counted again, and then all pairs have to be compared again.
         """
-        records = self.context.records
-        if records.merkle_index.check_copies(sorted(records.buckets.by_id)):
+        if self.context.are_trees_current():
             return True
         self.begin_anew()
         return False
@@ -273,7 +272,7 @@ class PartitionPuller:
         """Compare some partitions with a member, and queue those that differ."""
         view, records = self.context.view, self.context.records
         mine = [records.merkle_index.root(copies, p) for p in partitions]
-        op = peer_messages.TreeRoots(
+        op = TreeRoots(
             view.name,
             view.ring.partitions,
             copies,
@@ -281,14 +280,10 @@ class PartitionPuller:
             tuple(mine),
             not self.moves,
         )
-        reply = await view.replica(peer).call(op)
-        if not isinstance(reply, peer_messages.TreeRootsReply) or len(reply.roots) != len(
-            partitions
-        ):
-            raise PeerBroke(peer, "did not answer with one root for each partition")
+        roots = await self.context.ask_roots(peer, op)
         if peer not in self.sources.copied:
             return  # The work began anew meanwhile.
-        for partition, theirs in zip(partitions, reply.roots, strict=True):
+        for partition, theirs in zip(partitions, roots, strict=True):
             here = records.merkle_index.root(copies, partition)
             if not theirs:
                 self._unready.add((partition, peer, copies))

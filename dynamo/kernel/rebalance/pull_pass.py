@@ -20,7 +20,7 @@ from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_jobs import Merging
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.peer_messages import Pull, PullReply
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_results
 
@@ -100,10 +100,8 @@ class PartitionPull(PartitionSync):
 
     async def _take(self, keys: list[tuple[bytes, bytes]]) -> int:
         """Merge the peer's records of the first keys. Return how many keys it answered for."""
-        reply = await self._replica.call(peer_messages.Pull(tuple(keys)))
-        if not isinstance(reply, peer_messages.PullReply) or not 0 < len(reply.records) <= len(
-            keys
-        ):
+        reply = await self.context.ask(self.peer, Pull(tuple(keys)), PullReply, "records")
+        if not 0 < len(reply.records) <= len(keys):
             raise PeerBroke(self.peer, "did not answer with records")
         self.puller.limit_share(self.peer, reply.share)
         found: list[Merging] = []

@@ -22,12 +22,12 @@ from typing import Any
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.errors import DynamoError, PeerBroke
+from dynamo.errors import DynamoError
 from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.replica.new_owners import NewOwners
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.peer_messages import TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_results
 
@@ -109,7 +109,6 @@ class AntiEntropy(Task):
         return self.context.counters
 
     async def step(self) -> bool:
-        """Repair some differences, or compare one batch. Return True if there may be more to do."""
         buckets = self.context.records.buckets
         has_state = not buckets.spreading or await self._take_state()
         if await self._repair_or_compare():
@@ -199,10 +198,9 @@ class AntiEntropy(Task):
 
     def _begin(self, peer: str, known: PeerSchedule, now: float) -> None:
         """Plan a round: list the partitions that this node has to ask the peer about."""
-        records = self.context.records
         known.again = False
         known.due = now + self.interval * (1 - JITTER * self.rng.random())
-        if not records.merkle_index.check_copies(sorted(records.buckets.by_id)):
+        if not self.context.are_trees_current():
             known.due = now
             return
         waiting = {(d.copies, d.partition) for d in self._found if d.peer == peer}
@@ -266,7 +264,7 @@ class AntiEntropy(Task):
         """
         view, merkle_index = self.context.view, self.context.records.merkle_index
         basis = self.context.trees.basis()
-        op = peer_messages.TreeRoots(
+        op = TreeRoots(
             view.name,
             view.ring.partitions,
             copies,
@@ -275,13 +273,9 @@ class AntiEntropy(Task):
             basis=basis,
             unrepaired=unrepaired,
         )
-        reply = await view.replica(peer).call(op)
-        if not isinstance(reply, peer_messages.TreeRootsReply) or len(reply.roots) != len(
-            partitions
-        ):
-            raise PeerBroke(peer, "did not answer with one root for each partition")
+        roots = await self.context.ask_roots(peer, op)
         outcome: dict[int, bool | None] = {}
-        for partition, theirs in zip(partitions, reply.roots, strict=True):
+        for partition, theirs in zip(partitions, roots, strict=True):
             # Read the root again: writes may have changed it while the request was on its way.
             mine = merkle_index.root(copies, partition)
             if not theirs or not mine:
@@ -344,13 +338,7 @@ class AntiEntropy(Task):
             owners = ring.owners(partition, ring.copies)
             if view.name not in owners:
                 continue
-            pairs = [
-                (partition, peer, copies)
-                for copies in copy_counts
-                if view.name in (group := ring.owners(partition, copies))
-                for peer in group
-                if peer != view.name
-            ]
+            pairs = self.context.pairs_of(partition, copy_counts)
             yield {
                 "id": partition,
                 "owners": list(owners),

@@ -13,7 +13,6 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCKS_MS
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.purge import forget_bucket
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
@@ -44,7 +43,6 @@ class BucketCleanup(Task):
     idle_s = 2.0
 
     records: RecordStore
-    buckets: BucketTable
     isolated: IsolatedFiles
     freed: int = 0
     _seen: dict[str, int] = attrs.field(factory=dict)
@@ -63,7 +61,6 @@ class BucketCleanup(Task):
         return self.freed, len(self._waiting)
 
     async def step(self) -> bool:
-        """Delete some keys. Return True if there may be more."""
         if not self._waiting:
             self._find_deleted()
         if not self._waiting or not self.records.in_flight.has_passed(self._waiting[0].moment):
@@ -71,13 +68,13 @@ class BucketCleanup(Task):
         gone = self._waiting[0]
         if self._searched is not None:
             return await self._search(gone)
-        view, emptied_ms = self.isolated.view, self.buckets.get(gone.name).emptied_ms
+        view, emptied_ms = self.isolated.view, self.records.buckets.get(gone.name).emptied_ms
         others = [member.name for member in view.ring.members if member.name != view.name]
         since = (emptied_ms + CLOCKS_MS) << LOGICAL_BITS
         if not await forget_bucket(self.records, gone.bucket_id, since=since, others=others):
             self._waiting.popleft()
             self._searched, self._put_off = b"", 0
-            self.buckets.freed[gone.name] += 1
+            self.records.buckets.freed[gone.name] += 1
             self.freed += 1
         return True
 
@@ -105,7 +102,7 @@ class BucketCleanup(Task):
 
     def _find_deleted(self) -> None:
         moment = 0
-        for name, bucket in self.buckets.states.items():
+        for name, bucket in self.records.buckets.states.items():
             gone = 0 if bucket.is_entry else bucket.generations_gone
             for generation in range(self._seen.get(name, 0) + 1, gone + 1):
                 moment = moment or self.records.in_flight.mark_moment()

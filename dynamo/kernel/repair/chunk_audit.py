@@ -8,6 +8,7 @@ until the node has recovered its records, because these name most of the chunks 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
@@ -17,8 +18,9 @@ from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.storage.disk.engine import after_prefix
 from dynamo.kernel.storage.records import record_rows, row_keys
+from dynamo.kernel.storage.records.chunk_references import references
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.unused_chunks import set_aside_unused
+from dynamo.kernel.storage.records.unused_chunks import in_groups
 from dynamo.kernel.storage.state.node_state import REFILL
 from dynamo.log import make_logger
 
@@ -80,10 +82,17 @@ class ChunkAudit:
         )
         found = await records.chunks.names(first)
         unknown = [digest for digest in found if digest not in named]
-        self._set_aside += await set_aside_unused(
-            records.chunks, records.uses, unknown, records.engine, records.run_between_commits
-        )
+        for some in in_groups(unknown):
+            self._set_aside += await records.committer.between_commits(partial(self._move, some))
         self._missing = sorted(named.difference(found))
+
+    def _move(self, digests: Sequence[bytes]) -> int:
+        """Set aside the chunks that no record, upload or download needs. Return their number."""
+        view, uses = self.records.engine.view(), self.records.uses
+        unused = [d for d in digests if not (references(view, d) or uses.is_used(d))]
+        for digest in unused:
+            self.records.chunks.set_aside(digest)
+        return len(unused)
 
     async def _name_files(self) -> None:
         bucket_id, start = self._unnamed[-1]
@@ -91,8 +100,9 @@ class ChunkAudit:
         keys, following = await self.records.preloader.call(read)
         self._unnamed[-1:] = [(bucket_id, following)] if following else []
         bucket = self.records.buckets.by_id.get(bucket_id)
-        for key in keys if bucket is not None else ():
-            assert bucket is not None
+        if bucket is None:
+            return
+        for key in keys:
             self._named += 1
             log.error(
                 "The file {name} cannot be read. Chunks of it are missing, and no other node has "

@@ -42,7 +42,6 @@ class ChunkSweep(Task):
     """Chunks without a reference that wait for the count."""
 
     async def step(self) -> bool:
-        """Look at the next files. Return True if there are more."""
         records = self.records
         if self._next > 255 and not self._unused:
             return False

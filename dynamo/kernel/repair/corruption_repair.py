@@ -98,7 +98,6 @@ class CorruptionRepair(Task):
         self.records.damage_watchers.append(self)
 
     def count_corruption(self, kind: str) -> None:
-        """Count one thing that was found corrupt."""
         self.metrics.corruption_found(kind)
 
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:

@@ -40,7 +40,6 @@ from dynamo.kernel.replica.transfer import (
     other_members,
     send_missing_chunks,
 )
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -94,7 +93,6 @@ class HintedHandoff(Task):
 
     view: ClusterView
     records: RecordStore
-    buckets: BucketTable
     isolated: IsolatedFiles
     node_state: NodeState
     clock: IReactorTime
@@ -263,7 +261,7 @@ class HintedHandoff(Task):
         That of a deleted bucket goes to the later bucket of that name, if it belongs there. If its
         file was deleted, the target hears of that first. It may be about to bring the file.
         """
-        if merge.bucket_id in self.buckets.gone:
+        if merge.bucket_id in self.records.buckets.gone:
             if merge.record.is_tombstone() and not self._is_gone(target):
                 await self.view.replica(target).call(merge)
             await self.isolated.save(merge.bucket_id, merge.key, merge.record, missed=True)
@@ -332,7 +330,7 @@ class HintedHandoff(Task):
             raise NotReady("The ring has changed.")
         if layout.stage == "steady" or coming is None:
             return
-        copies = self.buckets.copies_of(merge.bucket_id, coming.copies)
+        copies = self.records.buckets.copies_of(merge.bucket_id, coming.copies)
         away = []
         for owner in coming.owners(coming.partition(merge.bucket_id, merge.key), copies):
             if owner == view.name or view.is_healthy(owner):
@@ -357,10 +355,10 @@ class HintedHandoff(Task):
 
     async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
         """Store a record on all owners of its key, or a hint for each owner that is down."""
-        copies = self.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
+        copies = self.records.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
         await deliver_to_owners(self.view, copies, merge)
 
     def _merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
-        bucket = self.buckets.by_id.get(hint.bucket_id)
+        bucket = self.records.buckets.by_id.get(hint.bucket_id)
         latest = bucket is not None and bucket.properties.conflicts == "latest"
         return peer_messages.Merge(hint.bucket_id, hint.key, record, latest)

@@ -34,7 +34,6 @@ class IndexMaintenance(Task):
     """The number of commits at the last step. If it has not changed, nothing else is written."""
 
     async def step(self) -> bool:
-        """Do a bounded piece of work. Return True if there is more to do now."""
         records, merkle_index = self.records, self.records.merkle_index
         if self._flushing:
             self._flushing = await records.key_index.flush(records.committer)

@@ -87,7 +87,6 @@ class IndexRetention(Task):
     """The number of pages that have to be touched by now."""
 
     async def step(self) -> bool:
-        """Touch some pages. Return True if more should follow soon."""
         preloader = self.records.preloader
         if not preloader.is_disk_read:
             self._counted, self._due = self.moved(), 0

@@ -20,7 +20,6 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.replica.transfer import deliver_to_owners
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -39,7 +38,6 @@ class IsolatedFiles:
 
     view: ClusterView
     records: RecordStore
-    buckets: BucketTable
     clock: AgreedClock
     bucket_changes: BucketCoordinator
 
@@ -61,7 +59,7 @@ class IsolatedFiles:
         if not moved.has_history():
             return
         latest = present.properties.conflicts == "latest"
-        copies = self.buckets.copies_of(present.bucket_id, self.view.ring.copies)
+        copies = self.records.buckets.copies_of(present.bucket_id, self.view.ring.copies)
         merge = Merge(present.bucket_id, new_key, moved, latest)
         try:
             await deliver_to_owners(self.view, copies, merge)
@@ -118,4 +116,4 @@ class IsolatedFiles:
 
     def _present(self, bucket_id: bytes) -> Bucket:
         """Return the present state of the bucket that a deleted generation belonged to."""
-        return self.buckets.get(self.buckets.gone[bucket_id])
+        return self.records.buckets.get(self.records.buckets.gone[bucket_id])

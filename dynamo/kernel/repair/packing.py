@@ -15,11 +15,10 @@ from functools import partial
 
 import attrs
 
-from dynamo.errors import Corrupt
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -64,13 +63,12 @@ class Packing(Task):
     """The row key from which the present pass goes on. None between two passes."""
 
     async def step(self) -> bool:
-        """Pack some pages. Return True if there are more."""
         engine, committer = self.records.engine, self.records.committer
         preloader = self.records.preloader
         if self._at is None:
             if not preloader.is_disk_read:
                 return False
-            before = _pages_before(engine.view())
+            before = int.from_bytes(read_sound_fact(engine.view(), PACKED))
             if engine.pages(RECORDS) < max(GROWTH * before, self.pages_least):
                 return False
             self._at = b""
@@ -99,14 +97,6 @@ class Packing(Task):
             if not at or len(loose) == RUNS_PACKED:
                 break
         return loose, at
-
-
-def _pages_before(view: View) -> int:
-    """Return how many pages the table had after it was last packed, or 0."""
-    try:
-        return int.from_bytes(read_fact(view, PACKED) or b"")
-    except Corrupt:
-        return 0
 
 
 def _store_again(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:

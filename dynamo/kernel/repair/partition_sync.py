@@ -9,6 +9,8 @@ chunks first. A key that cannot be repaired is left to the next round, and delay
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
+from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import DeferredSemaphore
@@ -18,9 +20,23 @@ from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.message import PeerRequest
+from dynamo.kernel.wire.peer_messages import (
+    Inspect,
+    InspectReply,
+    Merge,
+    Read,
+    ReadReply,
+    TreeKeys,
+    TreeKeysReply,
+    TreeLevel,
+    TreeLevelReply,
+    TreeRoots,
+    TreeRootsReply,
+)
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import all_outcomes
 
@@ -32,6 +48,7 @@ MENDING_MAX = 8
 SETTLE_S = 1.0
 """Seconds until keys that differed are compared again."""
 
+R = TypeVar("R")
 log = make_logger()
 
 
@@ -65,6 +82,36 @@ class RepairContext:
     def copy_counts(self) -> tuple[int, ...]:
         """Return all numbers of copies in use: those that buckets ask for, and the default."""
         return tuple(sorted(self.records.buckets.copy_counts(self.view.ring.copies)))
+
+    def are_trees_current(self) -> bool:
+        """Return False if a bucket has another number of copies now. The trees are built anew."""
+        return self.records.merkle_index.check_copies(sorted(self.records.buckets.by_id))
+
+    def pairs_of(self, partition: int, copy_counts: Iterable[int]) -> list[Pair]:
+        """Return a pair for each other owner of a partition, if this node owns it too."""
+        ring, me = self.view.ring, self.view.name
+        return [
+            (partition, peer, copies)
+            for copies in copy_counts
+            if me in (owners := ring.owners(partition, copies))
+            for peer in owners
+            if peer != me
+        ]
+
+    async def ask(self, peer: str, op: PeerRequest, kind: type[R], what: str) -> R:
+        """Return a member's reply. Raise `PeerBroke` if it is not of this kind, which has
+        `what`."""
+        reply = await self.view.replica(peer).call(op)
+        if not isinstance(reply, kind):
+            raise PeerBroke(peer, f"did not answer with {what}")
+        return reply
+
+    async def ask_roots(self, peer: str, op: TreeRoots) -> tuple[bytes, ...]:
+        """Return a member's root of each partition that `op` names."""
+        reply = await self.view.replica(peer).call(op)
+        if not isinstance(reply, TreeRootsReply) or len(reply.roots) != len(op.partitions):
+            raise PeerBroke(peer, "did not answer with one root for each partition")
+        return reply.roots
 
 
 @attrs.define(eq=False)
@@ -127,10 +174,8 @@ class PartitionSync:
         merkle_index = self.context.records.merkle_index
         shape, nodes = merkle_index.shape, [0]
         for level in range(shape.depth):
-            op = peer_messages.TreeLevel(self.copies, self.partition, level, tuple(nodes))
-            reply = await self._replica.call(op)
-            if not isinstance(reply, peer_messages.TreeLevelReply):
-                raise PeerBroke(self.peer, "did not answer with a level of a tree")
+            op = TreeLevel(self.copies, self.partition, level, tuple(nodes))
+            reply = await self.context.ask(self.peer, op, TreeLevelReply, "a level of a tree")
             children = shape.children(level, nodes)
             leaves = merkle_index.leaves(self.copies, self.partition)
             try:
@@ -143,10 +188,8 @@ class PartitionSync:
         """Return the next keys that differ, from up to `leaves_at_once` leaves."""
         assert self._leaves is not None
         leaves = self._leaves[: self.leaves_at_once]
-        op = peer_messages.TreeKeys(self.copies, self.partition, tuple(leaves), self._after)
-        reply = await self._replica.call(op)
-        if not isinstance(reply, peer_messages.TreeKeysReply):
-            raise PeerBroke(self.peer, "did not answer with keys")
+        op = TreeKeys(self.copies, self.partition, tuple(leaves), self._after)
+        reply = await self.context.ask(self.peer, op, TreeKeysReply, "keys")
         records = self.context.records
         mine, my_last = self.context.trees.listing(self.copies, self.partition, leaves, self._after)
         theirs = {
@@ -216,25 +259,23 @@ class PartitionSync:
             return
         latest = bucket.properties.conflicts == "latest"
         self.context.counters.read += 1
-        reply = await peer.call(peer_messages.Inspect(bucket_id, key))
-        if not isinstance(reply, peer_messages.InspectReply):
-            raise PeerBroke(self.peer, "did not answer with a record")
+        reply = await self.context.ask(self.peer, Inspect(bucket_id, key), InspectReply, "a record")
         mine, theirs = records.read_owned_and_held(bucket_id, key, whole=False)[0], reply.owned
         if mine.has_same_versions(theirs):
             return
         self.confirmed += 1
         # Records without their bytes are enough to see whether the peer has anything new.
         if not mine.merge(theirs, latest=latest).has_same_versions(mine):
-            full = await peer.call(peer_messages.Read(bucket_id, key, True))
-            if not isinstance(full, peer_messages.ReadReply) or _is_short(full.record):
+            full = await peer.call(Read(bucket_id, key, True))
+            if not isinstance(full, ReadReply) or _is_short(full.record):
                 raise PeerBroke(self.peer, "did not answer with a whole record")
-            pulled = peer_messages.Merge(bucket_id, key, full.record, latest)
+            pulled = Merge(bucket_id, key, full.record, latest)
             await deliver_record(view, view.replica(view.name), pulled)
             mine = records.read_owned_and_held(bucket_id, key, whole=False)[0]
         if not mine.has_same_versions(theirs):
             await records.load([(bucket_id, key)])
             mine = records.read_owned_and_held(bucket_id, key)[0]
-            await deliver_record(view, peer, peer_messages.Merge(bucket_id, key, mine, latest))
+            await deliver_record(view, peer, Merge(bucket_id, key, mine, latest))
         self.context.counters.repaired += 1
 
 

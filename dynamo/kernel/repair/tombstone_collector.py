@@ -36,7 +36,6 @@ from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 from dynamo.kernel.replica.tombstone_responder import ring_of
-from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.key_index import index_row
@@ -87,7 +86,6 @@ class TombstoneCollector(Task):
 
     view: ClusterView
     records: RecordStore
-    buckets: BucketTable
     clock: IReactorTime
     rng: Random
     agreed_clock: AgreedClock
@@ -156,7 +154,7 @@ class TombstoneCollector(Task):
         ring, view, found = self.view.ring, self.records.engine.view(), []
         after, self._after = self._after, b""
         for seen, (where, bucket_id, key) in enumerate(tombstone_index.walk(view, after), start=1):
-            if bucket_id in self.buckets.by_id:
+            if bucket_id in self.records.buckets.by_id:
                 partition = ring.partition(bucket_id, key)
                 owners = ring.owners(partition, self.records.merkle_index.copies_of(bucket_id))
                 if owners[:1] == (self.view.name,):

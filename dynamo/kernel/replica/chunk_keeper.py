@@ -58,7 +58,7 @@ class ChunkKeeper:
         for at in range(0, len(op.digests), CHUNKS_AT_ONCE):
             look = partial(self.records.missing_chunks, op.digests[at : at + CHUNKS_AT_ONCE])
             # This runs after chunks that are being freed now, so that all it finds here will stay.
-            missing += await self.records.run_between_commits(look)
+            missing += await self.records.committer.between_commits(look)
         return ChunksReply(tuple(missing))
 
     def _look_later(self) -> None:

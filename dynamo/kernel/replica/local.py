@@ -159,7 +159,7 @@ class LocalReplica:
         self._records.free(self._records.uses.add_upload(digest, upload))
         if self._chunks.has(digest):
             # The chunk may be being deleted at this very moment. Write it after that.
-            written = self._records.run_between_commits(lambda: None)
+            written = self._records.committer.between_commits(lambda: None)
             written.addCallback(lambda _: self._chunks.write(digest, data))
         else:
             written = self._chunks.write(digest, data)
@@ -276,7 +276,7 @@ class LocalReplica:
         for digest in op.digests:
             self._records.free(self._records.uses.add_upload(digest, op.upload))
         # This runs after chunks that are being freed now, so that all it finds here will stay.
-        return self._records.run_between_commits(look)
+        return self._records.committer.between_commits(look)
 
     def _chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
         self._records.uses.end_upload(op.digests, op.upload)

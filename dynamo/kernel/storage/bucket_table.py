@@ -120,14 +120,11 @@ class BucketTable:
         def job(txn: Transaction) -> None:
             write_fact(txn, COPIES, copies.to_bytes(4))
             for bucket in grown:
-                self._begin_spreading(txn, bucket.bucket_id, before)
+                txn.put("meta", SPREADING + bucket.bucket_id, before.to_bytes(4))
 
         if held is None or before != copies:
             sole_outcome(self.engine.commit([frees_space(job)]))
             self.spreading.update({bucket.bucket_id: before for bucket in grown})
-
-    def _begin_spreading(self, txn: Transaction, bucket_id: bytes, before: int) -> None:
-        txn.put("meta", SPREADING + bucket_id, before.to_bytes(4))
 
     def watch_entries(self, changed: Callable[[Bucket], object]) -> None:
         """Call `changed` with the state of each entry: now, and whenever a newer one is in force.
@@ -216,7 +213,7 @@ class BucketTable:
                     if before != self._copies(new):
                         # If it grows in two steps, the first owners have the files.
                         before = min(before, self.spreading.get(new.bucket_id, before))
-                        self._begin_spreading(txn, new.bucket_id, before)
+                        txn.put("meta", SPREADING + new.bucket_id, before.to_bytes(4))
                         grown[new.bucket_id] = before
                 held.append(new)
             return held

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.row_codec import META
 
@@ -12,6 +13,14 @@ def read_fact(view: View, key: bytes) -> bytes | None:
     """Return a value that the node has stored in `meta`, or None. Raises `Corrupt`."""
     data = view.get("meta", key)
     return None if data is None else _unseal(key, data)
+
+
+def read_sound_fact(view: View, key: bytes) -> bytes:
+    """Return a value that the node can do without, or b"" if it is missing or corrupt."""
+    try:
+        return read_fact(view, key) or b""
+    except Corrupt:
+        return b""
 
 
 @lru_cache(maxsize=64)

@@ -20,9 +20,14 @@ from hypothesis import strategies as st
 from dynamo.kernel.storage.disk import lmdb_pages
 from dynamo.kernel.storage.disk.engine import Job, TouchedPages, Transaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.disk.lmdb_pages import PAGE_BYTES, PAGE_HEAD, LmdbPages
+from dynamo.kernel.storage.disk.lmdb_pages import (
+    CAN_READ_AT_ONCE,
+    PAGE_BYTES,
+    PAGE_HEAD,
+    LmdbPages,
+    read_at_once,
+)
 from dynamo.kernel.storage.disk.loaded_values import PAGES_MAX, LoadedValues
-from dynamo.kernel.storage.disk.quick_reads import CAN_READ_AT_ONCE, read_at_once
 from tests.support.examples import examples
 
 IS_LEAF = 2

@@ -26,7 +26,6 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Ids and records of the other versions, from the newest to the first that is not deleted."""
 
     def by_key(self, file: bytes) -> dict[bytes, Record]:
-        """Return the records by their keys."""
         others = {file + VERSIONS + name.encode(): record for name, record in self.versions}
         return {file: self.own, **others}
 

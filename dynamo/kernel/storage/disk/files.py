@@ -205,7 +205,6 @@ class DirectoryLock:
             ) from error
 
     def close(self) -> None:
-        """Release the directory."""
         while self._handles:
             os.close(self._handles.pop())
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
@@ -31,11 +31,7 @@ because a commit costs far more than a write in it. A single writer does not wai
 GATHER_MAX_S = 0.005
 """The longest such wait, in seconds."""
 
-CallLater = Callable[[float, Callable[[], None]], object]
-"""Calls a function after so many seconds."""
-
-CallSoon = Callable[[Callable[[], None]], object]
-"""Calls a function when the present turn of the reactor is over."""
+T = TypeVar("T")
 
 Settle = Callable[[Any], Any]
 """Receives the result of a durable job, and returns what its submitter gets."""
@@ -63,8 +59,8 @@ class GroupCommitter:
         jobs_max: int = 1024,
         queue_max: int = 20000,
         on_commit: Callable[[int], object] | None = None,
-        call_soon: CallSoon | None = None,
-        call_later: CallLater | None = None,
+        call_soon: Callable[[Callable[[], None]], object] | None = None,
+        call_later: Callable[[float, Callable[[], None]], object] | None = None,
     ) -> None:
         self._engine = engine
         self._run = run
@@ -128,7 +124,7 @@ class GroupCommitter:
             self._call_soon(self._pump)
         return answer
 
-    def between_commits(self, call: Callable[[], Any]) -> Deferred[Any]:
+    def between_commits(self, call: Callable[[], T]) -> Deferred[T]:
         """Run a blocking call in the thread of the commits, between two of them."""
         return self._run(call)
 

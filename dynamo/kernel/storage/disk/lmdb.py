@@ -118,7 +118,6 @@ class LmdbEngine:
         self._reserve.fill(self._file_bytes())
 
     def view(self) -> LmdbView:
-        """Return a snapshot of the last commit, valid until control returns to the reactor."""
         view = self.snapshot()
         self._views.append(weakref.ref(view))
         if len(self._views) > VIEWS_WATCHED_MAX:
@@ -126,20 +125,17 @@ class LmdbEngine:
         return view
 
     def snapshot(self) -> LmdbView:
-        """Return a view that stays valid until it is dropped."""
         try:
             return LmdbView(self._env.begin(), self._dbs, self._commits, self._read_fault)
         except lmdb.Error as error:
             raise self._read_fault(error) from error
 
     def load(self, table: str, key: bytes) -> None:
-        """Read a value, so that it is in memory afterwards. Any thread may call this."""
         cursor = self._cursor_at(table, key)
         if cursor is not None and cursor.key() == key:
             self._loaded.add(key, cursor.value())
 
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
-        """Let up to `count` pages of the index stay in memory, from the row `start` on."""
         txn, tree = self._tree(table)
         if tree is None:
             return TouchedPages(b"", 0, 0)
@@ -148,7 +144,6 @@ class LmdbEngine:
         return touched
 
     def begin_read(self, table: str, key: bytes) -> int:
-        """Let the system read a long value in the background."""
         txn, tree = self._tree(table)
         if tree is None:
             return 0
@@ -157,17 +152,14 @@ class LmdbEngine:
         return number
 
     def has_read(self, number: int) -> bool:
-        """Return True if the value for which `begin_read` returned this number is in memory."""
         return self._pages.touch(number)
 
     def give_back(self, table: str, key: bytes) -> None:
-        """Let the system use the memory of a value's pages."""
         cursor = self._cursor_at(table, key)
         if cursor is not None and cursor.key() == key:
             give_back(cursor.value())
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
-        """Return True if a value of `size` bytes was read by `load` and is still in memory."""
         return self._loaded.has(key, size)
 
     def pages(self, table: str) -> int:
@@ -180,7 +172,6 @@ class LmdbEngine:
             raise self._read_fault(error) from error
 
     def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
-        """Look at `count` pages, from the row `start` on. Any thread may call this."""
         cursor = self._cursor_at(table, start)
         if cursor is None:
             return PageRun(b"", 1.0)
@@ -203,7 +194,6 @@ class LmdbEngine:
         return PageRun(stop, used / (pages * room))
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
-        """Run the jobs in order in one transaction. Return when it is durable."""
         if self._closed:
             raise StorageFault("The store is closed.")
         return commit_jobs(jobs, self._attempt)
@@ -213,7 +203,6 @@ class LmdbEngine:
         return self._number
 
     def bytes_used(self) -> int:
-        """Return how many bytes of the disk the store takes."""
         try:
             found = os.stat(self._file.path)
         except OSError:

@@ -63,7 +63,6 @@ class Gap(NamedTuple):
     why: str
 
     def has(self, key: bytes) -> bool:
-        """Return True if a row key lies in the gap."""
         return self.start <= key and (self.stop is None or key < self.stop)
 
 
@@ -97,7 +96,6 @@ class LmdbFile:
         self._pages = min(len(self._used), self.heads[0].pages) if self.heads else len(self._used)
 
     def close(self) -> None:
-        """Close the file."""
         os.close(self._handle)
 
     def rows(self, tree: bytes, gaps: list[Gap]) -> Iterator[tuple[bytes, bytes]]:

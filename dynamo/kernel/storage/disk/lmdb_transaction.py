@@ -37,7 +37,6 @@ class _LmdbReads:
     _fault: ReadFault
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
         try:
             value: bytes | None = self._txn.get(key, None, self._dbs[table])
             return value
@@ -61,7 +60,6 @@ class LmdbView(_LmdbReads):
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in [start, stop) with their values, in byte order. None means no end."""
         try:
             cursor = self._txn.cursor(self._dbs[table])
             if not cursor.set_range(start):

@@ -21,7 +21,7 @@ import resource
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -153,7 +153,7 @@ class Preloader:
                 read()
                 self._note(took - (self.seconds() - began), pages)
 
-        return self.run(timed).addErrback(_ignore)
+        return self.run(timed).addErrback(lambda failure: None)
 
     def _waited(self, began: float) -> tuple[float, int]:
         """Return the seconds since `began`, and for how many pages this thread has waited."""
@@ -216,7 +216,3 @@ class Preloader:
             self._slow_until = now + QUIET_S
         elif self._mean < FAST_S and now > self._long_until:
             self._slow_until = 0.0
-
-
-def _ignore(_: Any) -> None:
-    return None

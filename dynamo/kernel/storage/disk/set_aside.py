@@ -22,7 +22,6 @@ REPORT_CHARS_MAX = 2000
 
 
 def find_set_aside(where: str) -> SetAside:
-    """Return what is set aside in a data directory."""
     stores = []
     with suppress(OSError):
         for folder in sorted(Path(where, "store").glob(f"{DAMAGED}*")):

@@ -61,7 +61,6 @@ class JournaledTransaction(ABC):
     ) -> Iterator[tuple[bytes, bytes]]: ...
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
-        """Yield the keys from `start` on in byte order, without reading their values."""
         return (key for key, _ in self.scan(table, start))
 
     @abstractmethod
@@ -81,7 +80,6 @@ class JournaledTransaction(ABC):
         self.put_bytes += length + len(value)
 
     def delete(self, table: str, key: bytes) -> None:
-        """Delete `key`, if it exists."""
         if not 0 < len(key) <= KEY_BYTES_MAX:
             return
         old = self._replace(table, key, None)

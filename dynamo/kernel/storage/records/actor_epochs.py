@@ -123,7 +123,6 @@ def next_signature(txn: Transaction, actor: str, *claimed: Context) -> Signature
 
 
 def next_actor_epoch(txn: Transaction) -> None:
-    """Start the next actor epoch."""
     write_fact(txn, ACTOR_EPOCH, _U64.pack(_epoch_number(txn) + 1))
 
 

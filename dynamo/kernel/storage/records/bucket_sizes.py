@@ -11,12 +11,11 @@ from collections.abc import Mapping
 from operator import add, sub
 from typing import NamedTuple
 
-from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.deliveries import PROGRESS_MARK
 from dynamo.kernel.model.formats.versions import VERSION_MARK
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 
 
 class BucketSize(NamedTuple):
@@ -32,11 +31,9 @@ class BucketSize(NamedTuple):
     """Bytes of all versions of both."""
 
     def plus(self, other: BucketSize) -> BucketSize:
-        """Return the sum of two sizes."""
         return BucketSize(*map(add, self, other))
 
     def minus(self, other: BucketSize) -> BucketSize:
-        """Return the difference of two sizes."""
         return BucketSize(*map(sub, self, other))
 
 
@@ -56,11 +53,7 @@ _PROGRESS = PROGRESS_MARK.encode()
 
 def totals(view: View) -> tuple[int, int]:
     """Return the number of owned keys with a live version, and the bytes of all owned versions."""
-    try:
-        held = read_fact(view, TOTALS)
-    except Corrupt:
-        return (0, 0)
-    return (0, 0) if held is None else _PAIR.unpack(held)
+    return _PAIR.unpack(read_sound_fact(view, TOTALS) or bytes(_PAIR.size))
 
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
@@ -70,12 +63,9 @@ def read_sizes(view: View) -> dict[bytes, BucketSize]:
 
 
 def _size_in(view: View, row: bytes) -> BucketSize:
-    """Return the size in a row, and 0 if the row is missing or corrupt."""
-    try:
-        held = read_fact(view, row)
-    except Corrupt:
-        return NO_FILES  # It disagrees with the totals, so the next start counts again.
-    return NO_FILES if held is None else BucketSize(*_SIZE.unpack(held))
+    """Return the size in a row. A corrupt one has 0, so the next start counts again."""
+    held = read_sound_fact(view, row)
+    return BucketSize(*_SIZE.unpack(held)) if held else NO_FILES
 
 
 def count_change(

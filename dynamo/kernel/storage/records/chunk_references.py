@@ -187,12 +187,10 @@ def add_list(txn: Transaction, lists: ChunkLists, *, is_counted: bool) -> int:
 
 
 def has_list(view: View, number: int) -> bool:
-    """Return True if there is a pending list with this number."""
     return view.get("meta", PENDING + _NUMBER.pack(number)) is not None
 
 
 def list_numbers(view: View) -> list[int]:
-    """Return the numbers of all pending lists."""
     rows = view.scan("meta", PENDING, after_prefix(PENDING))
     return [_NUMBER.unpack(row.removeprefix(PENDING))[0] for row, _ in rows]
 

@@ -91,7 +91,6 @@ class CommitSummary:
         self._hinted: Counter[str] = Counter()
 
     def add(self, txn: Transaction, effects: CommitEffects) -> None:
-        """Add the effects of one job of the running commit."""
         if txn is not self._attempt:
             self._attempt, self._changed, self._sizes = txn, [], {}
             self._records, self._hinted = [], Counter()

@@ -12,13 +12,12 @@ read, the hint stays.
 from __future__ import annotations
 
 import hashlib
-import struct
 from collections.abc import Iterable, Mapping
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs, record_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD
@@ -31,7 +30,6 @@ TARGET_PREFIX = b"target:"
 COUNT_PREFIX = b"hints:"
 """Prefix of the rows in `meta` with the number of hints for a target. The target's id follows."""
 
-_U64 = struct.Struct(">Q")
 _ID, _KEY = 8, 16
 """Offsets in a hint's row key, at which the bucket id and the digest of the key begin."""
 
@@ -112,16 +110,13 @@ def store_counts(txn: Transaction, changes: Mapping[str, int]) -> None:
     for target, change in changes.items():
         there = _stored_count(txn, target_id(target))
         there = _count(txn, target_id(target)) if there is None else there + change
-        write_fact(txn, COUNT_PREFIX + target_id(target), _U64.pack(max(there, 0)))
+        write_fact(txn, COUNT_PREFIX + target_id(target), max(there, 0).to_bytes(8))
 
 
 def _stored_count(view: View, target: bytes) -> int | None:
     """Return the stored number of hints for the target with this id, or None if it is not known."""
-    try:
-        held = read_fact(view, COUNT_PREFIX + target)
-    except Corrupt:
-        return None
-    return None if held is None else int(_U64.unpack(held)[0])
+    held = read_sound_fact(view, COUNT_PREFIX + target)
+    return int.from_bytes(held) if held else None
 
 
 def _count(view: View, target: bytes) -> int:
@@ -204,7 +199,6 @@ def delete_corrupt_hint(txn: Transaction, effects: CommitEffects, row: bytes) ->
 
 
 def hint_row(target: str, bucket_id: bytes, key: bytes) -> bytes:
-    """Return the row key of a hint."""
     return target_id(target) + tail(bucket_id, key)
 
 

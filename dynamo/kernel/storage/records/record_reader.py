@@ -329,7 +329,6 @@ class RecordReader:
         return bucket_sizes.totals(self.engine.view())
 
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
-        """Return what this node owns of each bucket, by bucket id."""
         return bucket_sizes.read_sizes(self.engine.view())
 
     def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:

@@ -307,7 +307,7 @@ class RecordStore(RecordReader):
             job = partial(unused_chunks.delete_unused, self.chunks, self.uses, some)
             # In a commit of its own, it sees no references of a job that is undone later.
             commit = partial(self.engine.commit, [frees_space(job)])
-            outcomes = await self._discarding.run(self.run_between_commits, commit)
+            outcomes = await self._discarding.run(self.committer.between_commits, commit)
             self.free(self.uses.keep(sole_outcome(outcomes)))
             for watcher in self.kept_watchers:
                 watcher()
@@ -338,10 +338,6 @@ class RecordStore(RecordReader):
         return tuple([digest for digest in digests if not self.chunks.has(digest)])
 
     # Commits.
-
-    def run_between_commits(self, call: Callable[[], T]) -> Deferred[T]:
-        """Run a blocking call on the committer's thread, between two commits."""
-        return self.committer.between_commits(call)
 
     def resume(self) -> None:
         """Start a new actor epoch if the last process stopped while dots were reserved for other

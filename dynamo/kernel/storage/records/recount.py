@@ -43,7 +43,7 @@ class Recount:
 
     def __init__(self, snapshot: View) -> None:
         self._snapshot = snapshot
-        self._mark = snapshot.get("meta", actor_epochs.DOUBTFUL)
+        self._request = snapshot.get("meta", actor_epochs.DOUBTFUL)
         self._rows = ((t, *row) for t in RECORD_ROWS for row in snapshot.scan(t, b""))
         self._surplus: Counter[bytes] = Counter()
         """For each chunk, by how much its stored count is too high."""
@@ -91,7 +91,7 @@ class Recount:
             was, now = stored.get(bucket_id, NO_FILES), found.get(bucket_id, NO_FILES)
             effects.sizes[bucket_id] = now.minus(was)
         # If another corrupt record was found meanwhile, the next start counts again.
-        if txn.get("meta", actor_epochs.DOUBTFUL) == self._mark:
+        if txn.get("meta", actor_epochs.DOUBTFUL) == self._request:
             txn.delete("meta", actor_epochs.DOUBTFUL)
 
     def _by_bucket(self) -> dict[bytes, BucketSize]:

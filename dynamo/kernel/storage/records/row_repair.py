@@ -29,7 +29,6 @@ SCRUBBING = b"scrubbing"
 
 
 def scrub_position(view: View) -> ScrubPosition:
-    """Return the last stored position of the scrub."""
     try:
         held = read_fact(view, SCRUBBING)
         return ScrubPosition() if held is None else SCRUB_POSITION.decode(held)
@@ -135,7 +134,6 @@ class RowRepair:
         return self.records.submit(job, frees_space=True)
 
     def write_down(self, position: ScrubPosition) -> Deferred[None]:
-        """Store the position of the scrub."""
         data = SCRUB_POSITION.encode(position)
         return self.records.submit(
             lambda txn, effects: write_fact(txn, SCRUBBING, data),

@@ -8,20 +8,17 @@ the key. `meta` has the number of rows.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 
-from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import read_sound_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.row_codec import FORMAT
 
 GRAVES = "graves"
 COUNT = b"graves"
-_U64 = struct.Struct(">Q")
 
 
 def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new: Record) -> None:
@@ -37,16 +34,12 @@ def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new
         txn.put(GRAVES, where, FORMAT + bucket_id + key)
     else:
         txn.delete(GRAVES, where)
-    write_fact(txn, COUNT, _U64.pack(max(0, count(txn) + (1 if now else -1))))
+    write_fact(txn, COUNT, max(0, count(txn) + (1 if now else -1)).to_bytes(8))
 
 
 def count(view: View) -> int:
     """Return how many tombstones and records with long contexts this node owns."""
-    try:
-        held = read_fact(view, COUNT)
-    except Corrupt:
-        return 0
-    return 0 if held is None else int(_U64.unpack(held)[0])
+    return int.from_bytes(read_sound_fact(view, COUNT))
 
 
 def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:

@@ -7,14 +7,10 @@ have their turn after them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
-from typing import Any
-
-from twisted.internet.defer import Deferred
+from collections.abc import Iterator, Sequence
 
 from dynamo.kernel.storage.disk.chunks import Chunks
-from dynamo.kernel.storage.disk.engine import Engine, Transaction
+from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.chunk_uses import ChunkUses
 
@@ -41,22 +37,3 @@ def delete_unused(
         if digest not in used:
             chunks.delete(digest)
     return list(used)
-
-
-async def set_aside_unused(
-    chunks: Chunks,
-    uses: ChunkUses,
-    digests: Sequence[bytes],
-    engine: Engine,
-    run_between_commits: Callable[[Callable[[], Any]], Deferred[Any]],
-) -> int:
-    """Set aside those chunks that no record, upload or download needs. Return their number."""
-
-    def move(some: Sequence[bytes]) -> int:
-        view = engine.view()
-        unused = [d for d in some if not (chunk_references.references(view, d) or uses.is_used(d))]
-        for digest in unused:
-            chunks.set_aside(digest)
-        return len(unused)
-
-    return sum([await run_between_commits(partial(move, some)) for some in in_groups(digests)])

@@ -7,7 +7,7 @@ every page if the file is small or too short, or if the last process has met dam
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
 
@@ -99,7 +99,10 @@ def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
         elif gaps:
             found.damage = gaps[0].why
         elif is_thorough:
-            found.damage = _fault_of(lambda: file.check_free_pages(head))
+            try:
+                file.check_free_pages(head)
+            except Corrupt as error:
+                found.damage = str(error)
         if found.damage and missing:
             found.damage = f"it has only {file.size} of its {file.size + missing} bytes"
         return found
@@ -144,11 +147,3 @@ def _read_tables(file: LmdbFile, head: Head, found: Inspection, is_thorough: boo
             while not gaps and next(rows, None):
                 pass
     return gaps
-
-
-def _fault_of(check: Callable[[], None]) -> str:
-    try:
-        check()
-    except Corrupt as error:
-        return str(error)
-    return ""
