@@ -29,7 +29,7 @@ from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reading import FeedReader
 from dynamo.features.feed.rules.listening import is_listened
-from dynamo.features.feed.service import Feed
+from dynamo.features.feed.service import FeedParts
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.lifecycle.task import Lifecycle
@@ -145,8 +145,8 @@ class Features:
         return build_s3(kernel, config, self.access, self.encryption, self.changes)
 
 
-def _add_feed(kernel: Kernel, config: Config) -> Feed:
-    feed = Feed(kernel, config.events.keep_seconds)
+def _add_feed(kernel: Kernel, config: Config) -> FeedParts:
+    feed = FeedParts(kernel, config.events.keep_seconds)
     handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
     kernel.replica.local.handlers.update(handlers)
     kernel.storage.records.hooks.append(feed.responder)

@@ -42,7 +42,7 @@ def build_records(engine: Engine, chunks: Chunks, run: Run = run_here, **parts: 
 
 def buckets_with_siblings(engine: Engine, committer: GroupCommitter) -> BucketTable:
     """Return a table in which `BUCKET_ID` is a bucket that keeps siblings."""
-    bucket = Bucket("bucket", 1, False, BucketProperties(conflicts="siblings"))
+    bucket = Bucket("bucket", 1, False, properties=BucketProperties(conflicts="siblings"))
     return BucketTable(engine, committer, by_id={BUCKET_ID: bucket})
 
 

@@ -9,21 +9,14 @@ from dynamo.features.feed.waiting import Waiters
 from dynamo.kernel.assembly.kernel import Kernel
 
 
-class Feed:
+class FeedParts:
     """The parts of the feed. `keep_seconds` is the time for which a reader may stay away."""
 
     def __init__(self, kernel: Kernel, keep_seconds: float) -> None:
-        storage, clock, keep_ms = (
-            kernel.storage,
-            kernel.cluster.agreed_clock,
-            round(keep_seconds * 1000),
-        )
+        storage, cluster, keep_ms = kernel.storage, kernel.cluster, round(keep_seconds * 1000)
+        clock, dependencies = cluster.agreed_clock, kernel.replica.read_dependencies
         self.reader = FeedReader(kernel.coordinator, keep_ms, Waiters(kernel.env.reactor))
         self.responder = FeedResponder(
-            kernel.cluster.view,
-            storage.records,
-            kernel.replica.read_dependencies,
-            storage.hybrid,
-            clock,
+            cluster.view, storage.records, dependencies, storage.hybrid, clock
         )
         self.trimming = LogTrimming(storage.records, keep_ms, clock)

@@ -40,7 +40,7 @@ class VersionCounter:
         if (count is None and not is_companion) or not name:
             return
         if version_id := version_id_of(key.decode()):
-            file = version_counts.FileReader(txn, bucket_id, name)
+            file = version_counts.OwnedVersions(txn, bucket_id, name)
             version_counts.note_change(txn, count, file, version_id, old, new)
             restored_bytes.note_change(txn, file, version_id, old, new)
 

@@ -12,7 +12,7 @@ import struct
 from hashlib import blake2b
 
 from dynamo.features.versioning.rules.history import RESTORED
-from dynamo.features.versioning.version_counts import FileReader
+from dynamo.features.versioning.version_counts import OwnedVersions
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_sound_fact, write_fact
@@ -27,7 +27,7 @@ def repeated_bytes(view: View, bucket_id: bytes) -> int:
 
 
 def note_change(
-    txn: Transaction, file: FileReader, version_id: str, old: Record, new: Record
+    txn: Transaction, file: OwnedVersions, version_id: str, old: Record, new: Record
 ) -> None:
     """Count the change of an owned record of a file, after it is stored."""
     before, after = _live(old), _live(new)
@@ -39,7 +39,7 @@ def note_change(
             _count(txn, file, origin or version_id, version.size, change if origin else 0)
 
 
-def _count(txn: Transaction, file: FileReader, origin: str, size: int, change: int) -> None:
+def _count(txn: Transaction, file: OwnedVersions, origin: str, size: int, change: int) -> None:
     """Change the number of the restored versions with an origin, and count its bytes again."""
     name = blake2b(b"%b\0%b\0%d" % (file.name, origin.encode(), size), digest_size=16).digest()
     row, total_row = _OF_ORIGIN + file.bucket_id + name, _OF_BUCKET + file.bucket_id

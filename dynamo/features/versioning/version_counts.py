@@ -49,7 +49,7 @@ _decode = msgspec.msgpack.Decoder(VersionCount).decode
 
 
 @attrs.frozen
-class FileReader:
+class OwnedVersions:
     """The owned records of the versions of one file."""
 
     view: View
@@ -85,7 +85,7 @@ def list_counted(view: View) -> list[bytes]:
 def note_change(
     txn: Transaction,
     count: VersionCount | None,
-    file: FileReader,
+    file: OwnedVersions,
     version_id: str,
     old: Record,
     new: Record,
@@ -123,7 +123,7 @@ def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
             count.passed, count.hidden = None, count.passed_hidden
             break
         count.passed = key.partition(b"\0")[0]
-        file = FileReader(txn, bucket_id, count.passed)
+        file = OwnedVersions(txn, bucket_id, count.passed)
         newest = [(NULL, file.read(NULL))]
         records = len(newest[0][1].siblings()[:1])
         for version_id, record in file.walk():

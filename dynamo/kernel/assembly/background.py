@@ -13,6 +13,7 @@ from dynamo.kernel.background.moved_state import MovedState, StateSources
 from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.rebalance.cleanup import Cleanup
 from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
@@ -66,6 +67,7 @@ class BackgroundTasks:
         self.anti_entropy = AntiEntropy(
             context, repair.interval, look_s, clock, rng, new_owners, self._sources()
         )
+        self.index_maintenance = IndexMaintenance(records, look_s)
         self.bucket_cleanup = BucketCleanup(records, isolated)
         dice = Random(rng.randbytes(16))
         self.tombstone_collector = TombstoneCollector(
@@ -80,14 +82,7 @@ class BackgroundTasks:
             puller, HintTransfer(context, clock), view.layouts, replica.read_dependencies
         )
         self.cleanup = Cleanup(context, node_state, clock)
-
-        # Looking after this node's own disk.
-        self.index_maintenance = IndexMaintenance(records, look_s)
-        self.corruption_repair = mending = CorruptionRepair(
-            view, records, clock, bucket_changes.defaults, env.metrics, tell
-        )
-        rate, interval = repair.scrub_bytes_per_second, repair.scrub_interval
-        self.scrub = Scrubber(records, mending, clock, env.metrics, rate, interval)
+        self._build_disk_repair(settings, env, bucket_changes.defaults)
 
     def add(
         self,
@@ -143,6 +138,13 @@ class BackgroundTasks:
         whys = [why for why in (self.disk_recovery.why_waiting(), transfer.why_waiting()) if why]
         told = f"{self._cluster.view.name}: {' '.join(whys)}" if whys else ""
         return TransferReport(tuple(transfer.transfers(now)), progress, told)
+
+    def _build_disk_repair(self, settings: Settings, env: Environment, defaults: Defaults) -> None:
+        records, clock, view = self._storage.records, self._clock, self._cluster.view
+        mending = CorruptionRepair(view, records, clock, defaults, env.metrics, env.journal.tell)
+        rate, interval = settings.repair.scrub_bytes_per_second, settings.repair.scrub_interval
+        self.corruption_repair = mending
+        self.scrub = Scrubber(records, mending, clock, env.metrics, rate, interval)
 
     def _sources(self) -> StateSources:
         return StateSources(self._cluster.view, self._moved_state)

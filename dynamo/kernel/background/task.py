@@ -13,7 +13,7 @@ WakeUp = Literal["member_up", "member_down", "ring"]
 """A member is alive again, or no longer; the layout has changed, or a member has taken it."""
 
 
-class Scheduler(Protocol):
+class TaskRunner(Protocol):
     """The methods of `dynamo.kernel.background.runner.Runner` that a task calls, by its name."""
 
     def wake(self, name: str) -> None: ...
@@ -41,7 +41,7 @@ class Task(ABC):
     needs_membership = True
     """False if the task also runs while this node is no member of the cluster."""
 
-    runner: Scheduler | None = None
+    runner: TaskRunner | None = None
     """None until the node has started."""
 
     @abstractmethod
