@@ -10,7 +10,7 @@ import attrs
 from dynamo.errors import CallersFault
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
-from dynamo.kernel.coordinator.seams import FileReader
+from dynamo.kernel.coordinator.seams import CurrentFiles
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import keeps_versions
 
@@ -34,7 +34,7 @@ class Quotas:
     totals: BucketTotals
 
     async def require_room(
-        self, files: FileReader, bucket: Bucket, key: str, size: int, attempt: Attempt | None
+        self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a file of `size` bytes does not fit. It may replace another."""
         too_many = await excess(self.totals, bucket, size)

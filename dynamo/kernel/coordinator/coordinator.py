@@ -7,7 +7,7 @@ part only through `dynamo.kernel.coordinator.seams`.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack
 from typing import Literal
 
@@ -40,7 +40,7 @@ from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard
 from dynamo.kernel.model.formats.versions import NULL, keeps_versions, record_key
-from dynamo.kernel.model.record import Context, Version
+from dynamo.kernel.model.record import RETRY_KEY_BYTES, Context, Version
 from dynamo.kernel.wire.context_token import ContextTokens
 
 
@@ -90,40 +90,34 @@ class Coordinator(BucketOperations):
         `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull` and
         `BadRequest("digest_mismatch")`.
         """
-        replicas = self.replicas
-        found = await replicas.find_bucket(bucket)
-        quorum = replicas.quorum_for(found, options, "write")
+        found = await self.replicas.find_bucket(bucket)
+        quorum = self.replicas.quorum_for(found, options, "write")
 
         # Refuse what can be refused before the client sends the body.
-        length, quotas, asked = upload.body.length, None, None
+        length, quotas = upload.body.length, None
         if found.properties.max_bytes is not None and not upload.is_counted:
             quotas = offered(self.seams.quotas, "quotas")
             await quotas.require_room(self, found, key, length or 1, attempt)
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
-        if condition is not None and self._is_heeded(condition, found):
-            tries = attempt or self.replicas.first_attempt()
-            asked = ConditionalOrder(found, key, options, condition, tries, client_left)
+        asked = self._with_condition(found, key, options, condition, attempt, client_left)
+        if asked is not None:
             await self._conditions.check(asked, is_large=length is None or length > INLINE_MAX)
 
         # Bring the body to the replicas, and then the record that names it.
-        write = replicas.write_id(attempt if asked is None else asked.attempt)
+        write = self.replicas.write_id(attempt if asked is None else asked.attempt)
         raw, layout = key.encode(), self.view.layout
         received = await self.contents.receive(upload, found, raw, quorum, write)
+        draft = received.draft
         try:
             if quotas is not None and length is None:
-                await quotas.require_room(self, found, key, received.draft.size, attempt)
+                await quotas.require_room(self, found, key, draft.size, attempt)
             # The ring or the bucket may have changed while the body arrived.
-            before, found = found, replicas.latest_of(found)
+            before, found = found, self.replicas.latest_of(found)
             if found is not before or self.view.layout is not layout:
-                quorum = replicas.quorum_for(found, options, "write")
-            if asked is not None:
-                written = await to_the_end(self._conditions.write(asked, received.draft))
-            else:
-                order = WriteOrder(
-                    found.bucket_id, raw, received.draft, context, quorum, attempt, client_left
-                )
-                written = await self.files_of(found, key).write(found, key, order)
+                quorum = self.replicas.quorum_for(found, options, "write")
+            order = WriteOrder(found.bucket_id, raw, draft, context, quorum, attempt, client_left)
+            written = await self._write(found, key, order, asked)
         except BaseException:
             self.bodies.discard(received)
             raise
@@ -183,15 +177,15 @@ class Coordinator(BucketOperations):
         if expect != "any":
             await self._expect(found, key, options, expect, attempt)
         # Only a guard comes with a context, and a context spares newer versions by itself.
-        if condition is not None and context is None and self._is_heeded(condition, found):
-            tries = attempt or self.replicas.first_attempt()
-            asked = ConditionalOrder(found, key, options, condition, tries, client_left)
+        condition = condition if context is None else None
+        asked = self._with_condition(found, key, options, condition, attempt, client_left)
+        if asked is not None:
             await self._conditions.check(asked, is_large=False)
-            return await to_the_end(self._conditions.write(asked, None))
         raw = record_key(key, version_id or NULL).encode()
         order = WriteOrder(found.bucket_id, raw, None, context, quorum, attempt, client_left)
-        files = self._plain if version_id else self.files_of(found, key)
-        return await files.write(found, key, order)
+        if version_id and asked is None:
+            return await self.replicas.write(order)
+        return await self._write(found, key, order, asked)
 
     async def list(
         self,
@@ -233,6 +227,13 @@ class Coordinator(BucketOperations):
             return offered(self.seams.versioned, "versioning")
         return self._plain
 
+    def _write(
+        self, bucket: Bucket, key: str, order: WriteOrder, asked: ConditionalOrder | None
+    ) -> Awaitable[WriteResult]:
+        if asked is not None:
+            return to_the_end(self._conditions.write(asked, order.draft))
+        return self.files_of(bucket, key).write(bucket, key, order)
+
     async def _expect(
         self,
         bucket: Bucket,
@@ -261,9 +262,21 @@ class Coordinator(BucketOperations):
     def _conditions(self) -> ConditionalWrites:
         return offered(self.seams.conditional, "conditional writes")
 
-    def _is_heeded(self, condition: Condition, bucket: Bucket) -> bool:
-        """Return False for a guard in a bucket that takes no conditions."""
-        if not isinstance(condition, Guard):
-            return True
+    def _with_condition(
+        self,
+        bucket: Bucket,
+        key: str,
+        options: RequestOptions,
+        condition: Condition | None,
+        attempt: Attempt | None,
+        client_left: Callable[[], bool],
+    ) -> ConditionalOrder | None:
+        """Return None without a condition, and for a guard in a bucket that takes no conditions."""
         conditional = self.seams.conditional
-        return conditional is not None and conditional.is_offered(bucket)
+        if condition is None or (
+            isinstance(condition, Guard) and not (conditional and conditional.is_offered(bucket))
+        ):
+            return None
+        # With an id of this length, records remember the request after its version is replaced.
+        attempt = attempt or Attempt(self.replicas.rng.randbytes(RETRY_KEY_BYTES), first=True)
+        return ConditionalOrder(bucket, key, options, condition, attempt, client_left)

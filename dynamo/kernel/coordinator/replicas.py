@@ -23,7 +23,7 @@ from dynamo.kernel.coordinator.write_order import WriteOrder
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import record_key
-from dynamo.kernel.model.record import RETRY_KEY_BYTES, WRITE_BYTES, RecordId
+from dynamo.kernel.model.record import WRITE_BYTES, RecordId
 from dynamo.kernel.wire.peer_messages import Scan
 
 WRITING = ("write", "delete")
@@ -55,10 +55,6 @@ class Replicas:
     def write_id(self, attempt: Attempt | None) -> bytes:
         """Return the id of a write: the one that all tries of its request share, or a new one."""
         return self.rng.randbytes(WRITE_BYTES) if attempt is None else attempt.write
-
-    def first_attempt(self) -> Attempt:
-        """Return a retry key for a request without one, so that records remember its write."""
-        return Attempt(self.rng.randbytes(RETRY_KEY_BYTES), first=True)
 
     def require_joined(self) -> None:
         """Raise `NotReady` if this node has not joined its cluster yet."""

@@ -80,7 +80,7 @@ class ConditionalWrites(Protocol):
         """Store `draft`, or delete the file, if the condition holds."""
 
 
-class FileReader(Protocol):
+class CurrentFiles(Protocol):
     """The `Coordinator`, as far as a `QuotaCheck` uses it."""
 
     async def get(self, bucket: str, key: str, *, options: RequestOptions) -> ReadResult: ...
@@ -93,7 +93,7 @@ class QuotaCheck(Protocol):
     """
 
     async def require_room(
-        self, files: FileReader, bucket: Bucket, key: str, size: int, attempt: Attempt | None
+        self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a file of `size` bytes does not fit into its bucket."""
 
