@@ -62,6 +62,8 @@ def test_an_index_leads_to_each_page(folder: str) -> None:
     assert pages - linked == set()
 
 
-def test_the_architecture_page_stays_short() -> None:
-    """Details belong into docs/internals."""
-    assert len((ROOT / "docs" / "ARCHITECTURE.md").read_text().splitlines()) <= 120
+def test_the_short_paths_of_the_architecture_page_lie_in_the_kernel() -> None:
+    text = (ROOT / "docs" / "ARCHITECTURE.md").read_text()
+    names = re.findall(r"`((?!dynamo/|tests/|conf/)\w+/[\w./]+)`", text)
+    assert "model/record.py" in names
+    assert [name for name in names if not (ROOT / "dynamo" / "kernel" / name).exists()] == []
