@@ -21,8 +21,9 @@ SECTIONS = {
 }
 """The verbs by section. The verb `ls` is `dynamo.cli.verbs.ls.command`."""
 
+SETUP = ("init", "start", "invite", "expand", "unit", "demo")
 MODULES = {
-    **{name: f"dynamo.cli.setup.{name}" for name in ("init", "start", "invite", "expand", "demo")},
+    **{name: f"dynamo.cli.setup.{name}" for name in SETUP},
     "connect": "dynamo.features.s3.verbs.connect",
     "key": "dynamo.features.access.verbs.key",
     "link": "dynamo.features.access.verbs.link",

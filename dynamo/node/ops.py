@@ -15,7 +15,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.node.features import Features
 from dynamo.ops.background_api import BackgroundApi
-from dynamo.ops.cluster.change_progress import change_progress
+from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi
 from dynamo.ops.cluster.ring_overview_api import RingOverviewApi

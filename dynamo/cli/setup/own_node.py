@@ -11,7 +11,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from dynamo.cli.verbs.unit import DEFAULT_CONF
+from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import WRONG_USE, Failure
 from dynamo.client.known_members import memory_file
 

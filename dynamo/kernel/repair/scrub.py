@@ -30,13 +30,7 @@ from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.repair.chunk_audit import ChunkAudit
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.storage.disk.preloader import pages_read
-from dynamo.kernel.storage.records import (
-    bodies,
-    chunk_references,
-    hints,
-    record_rows,
-    row_keys,
-)
+from dynamo.kernel.storage.records import bodies, chunk_references, hints, record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position

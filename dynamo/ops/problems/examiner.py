@@ -19,7 +19,7 @@ from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.log import write_error
-from dynamo.ops.cluster.change_progress import change_progress
+from dynamo.ops.change_progress import change_progress
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,

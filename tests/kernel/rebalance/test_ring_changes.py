@@ -21,7 +21,7 @@ from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutPrepare
 from dynamo.kernel.wire.message import PeerRequest
-from dynamo.ops.cluster.change_progress import underway
+from dynamo.ops.change_progress import underway
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 from tests.support.rings import Asked, ask, changes, layouts, settle
