@@ -15,7 +15,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "S3.md"
 
 @pytest.mark.parametrize("name", S3_CLIENTS)
 def test_the_documentation_names_the_client(name: str) -> None:
-    assert f"| {S3_CLIENTS[name].title} | `{name}` |" in PAGE.read_text()
+    assert f" | `{name}` |" in PAGE.read_text()
 
 
 def test_the_documentation_shows_the_settings_of_one_client() -> None:

@@ -119,7 +119,7 @@ class _Difference(msgspec.Struct):
     reason: str | None
 
     risk: Literal["lost", "foreign"] | None
-    """Why the copy may be the last: this side has lost its original, or has never had it."""
+    """Set if the copy may be the last: this side has lost its original, or has never had it."""
 
     held: bool
     """True if the mirror leaves the file until somebody decides."""

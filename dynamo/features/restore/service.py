@@ -72,7 +72,7 @@ class RestoredFile(msgspec.Struct):
     """The id of the new version."""
 
     code: str | UnsetType = UNSET
-    """Why the file does not come back: `not_kept`, `maybe_not_kept`, or the code of an error."""
+    """The reason why the file stays away: `not_kept`, `maybe_not_kept`, or the code of an error."""
 
     detail: str | UnsetType = UNSET
     remarks: list[Remark] = []

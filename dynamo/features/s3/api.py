@@ -29,7 +29,7 @@ from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.error_answers import answer_error
 from dynamo.features.s3.errors import code_of
 from dynamo.features.s3.multipart import completion, creation, listings, parts
-from dynamo.features.s3.operations import Handler, Operation, OperationTable
+from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.slow_answers import answer_in_time
 from dynamo.features.s3.store import S3Store
 from dynamo.http.browser_guard import FROM_PAGES
@@ -66,7 +66,7 @@ class S3Api:
         store: S3Store,
         gate: Gate | None,
         host_names: frozenset[str],
-        more_operations: Iterable[Operation] = (),
+        more_operations: Iterable[S3Operation] = (),
     ) -> None:
         self._store, self._gate, self._host_names = store, gate, host_names
         self._operations = OperationTable((*OPERATIONS, *more_operations))

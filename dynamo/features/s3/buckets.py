@@ -18,6 +18,7 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.verbs.client_settings import REGION
 from dynamo.features.s3.xml import child_text, element, parse, refuse_others, xml_answer
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import Answer
@@ -55,7 +56,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
         bucket
         for bucket in await store.coordinator.list_buckets()
         if bucket.name.startswith(prefix) and bucket.name > after and access.has_right_in(bucket)
-        if call.query.get("bucket-region", store.region) == store.region
+        if call.query.get("bucket-region", REGION) == REGION
     ]
     buckets = [
         element(
@@ -63,7 +64,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
             None,
             element("Name", bucket.name),
             element("CreationDate", timestamp(bucket.created_ms)),
-            element("BucketRegion", store.region),
+            element("BucketRegion", REGION),
         )
         for bucket in known[:limit]
     ]
@@ -107,7 +108,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         known = await store.coordinator.find_bucket(call.bucket)
         if access.is_limited and known.properties.owner != access.key_id:
             raise
-        if store.region != "us-east-1" or not _has_settings(known.properties, documents):
+        if not _has_settings(known.properties, documents):
             raise S3Error(
                 409, "BucketAlreadyOwnedByYou", "The bucket exists already, and is yours."
             ) from None
@@ -128,10 +129,8 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     wanted = child_text(root, "LocationConstraint")
     # A client may be set to any region. It signs with that one, and asks for a bucket there.
     signed = _REGION.search(call.header("authorization") or "")
-    if wanted not in (None, "", store.region, signed and signed[1]):
-        raise S3Error(
-            400, "InvalidLocationConstraint", f"The region of this store is {store.region}."
-        )
+    if wanted not in (None, "", REGION, signed and signed[1]):
+        raise S3Error(400, "InvalidLocationConstraint", f"The region of this store is {REGION}.")
     tags = root.find("Tags")
     return {} if tags is None else {TAGS: read_tags(tags, BUCKET_TAGS_MAX)}
 
@@ -147,7 +146,7 @@ def _has_settings(known: BucketProperties, documents: Mapping[str, str]) -> bool
 async def head(store: S3Store, call: S3Call) -> Answer:
     """Tell if a bucket exists and the client may list it."""
     call.access.require("list", call.bucket)
-    region = (b"X-Amz-Bucket-Region", store.region.encode())
+    region = (b"X-Amz-Bucket-Region", REGION.encode())
     return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
 
 
@@ -169,7 +168,6 @@ async def delete(store: S3Store, call: S3Call) -> Answer:
 
 @operations.route("GET /bucket?location", "GetBucketLocation")
 async def location(store: S3Store, call: S3Call) -> Answer:
-    """Return the region. It is empty for us-east-1, as on AWS."""
+    """Return no region, which stands for us-east-1, as on AWS."""
     call.access.require("see", call.bucket)
-    region = "" if store.region == "us-east-1" else store.region
-    return xml_answer("LocationConstraint", (region,))
+    return xml_answer("LocationConstraint", ())

@@ -1,4 +1,4 @@
-"""How an operation of the S3 API is declared, and how a request finds it.
+"""Declares the operations of the S3 API, and finds the one that a request asks for.
 
 An operation is chosen by the method, by whether there is a bucket and a key, and by the
 *sub-resource*, a query parameter such as `?uploads`. A sub-resource that is not supported gets
@@ -33,7 +33,7 @@ they get a listing, they ask again at once, for ever."""
 
 
 @attrs.frozen
-class Operation:
+class S3Operation:
     """An operation of the S3 API."""
 
     handler: Handler
@@ -48,7 +48,7 @@ class Operation:
     """True if it can be about one version of an object (`?versionId`)."""
 
 
-class Operations(list[Operation]):
+class Operations(list[S3Operation]):
     """The operations of one module, which declares each at its handler as Klein does routes."""
 
     def route(self, request: str, action: str, *, takes_version: bool = False) -> Callable[[H], H]:
@@ -57,7 +57,7 @@ class Operations(list[Operation]):
         path, _, sub_resources = target.partition("?")
 
         def declare(handler: H) -> H:
-            self.append(Operation(handler, method, path, sub_resources, action, takes_version))
+            self.append(S3Operation(handler, method, path, sub_resources, action, takes_version))
             return handler
 
         return declare
@@ -66,7 +66,7 @@ class Operations(list[Operation]):
 class OperationTable:
     """All operations of an S3 port."""
 
-    def __init__(self, operations: Iterable[Operation]) -> None:
+    def __init__(self, operations: Iterable[S3Operation]) -> None:
         self._by_route = {(op.method, op.path, op.sub_resources): op for op in operations}
         declared = (name for *_, names in self._by_route for name in names.split("&") if name)
         self._sub_resources = frozenset((*declared, *_UNSUPPORTED, "versionId"))
@@ -85,7 +85,7 @@ class OperationTable:
             found.update(n for n in query if not (query[n] or n[:6].lower() == "x-amz-"))
         return sorted(found)
 
-    def find(self, call: S3Call, chosen: list[str]) -> Operation:
+    def find(self, call: S3Call, chosen: list[str]) -> S3Operation:
         """Return the operation of a call whose sub-resources are `chosen`.
 
         Raise `S3Error` with status 405 or 501 if there is none.

@@ -49,7 +49,6 @@ class S3Store:
     locks: LockHooks
     expiry: ExpiryHooks
     events: EventHooks
-    region: str = "us-east-1"
     in_thread: Run = run_here
     """Runs computations over large bodies in another thread."""
 

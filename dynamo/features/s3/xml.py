@@ -51,10 +51,10 @@ def _reference(unfit: re.Match[str]) -> str:
     return f"&#{ord(unfit[0])};"
 
 
-def xml_answer(root: str, children: Iterable[str], status: int = 200) -> Answer:
+def xml_answer(root: str, children: Iterable[str]) -> Answer:
     """Return a response with one element of the S3 namespace."""
     body = f'<{root} xmlns="{NAMESPACE}">{"".join(children)}</{root}>'
-    return Answer(status, [XML], DECLARATION + body.encode())
+    return Answer(200, [XML], DECLARATION + body.encode())
 
 
 def parse(

@@ -59,7 +59,7 @@ def allow_locks(box):
 @pytest.fixture(params=["noted", "of release 0.3"])
 def is_noted(request, monkeypatch):
     if request.param != "noted":
-        writer = "dynamo.features.versioning.writer.with_history"
+        writer = "dynamo.features.versioning.service.with_history"
         monkeypatch.setattr(writer, lambda draft, newest: draft)
     return request.param == "noted"
 

@@ -21,7 +21,7 @@ from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResp
 from zope.interface import implementer
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.http_client.connector import Connector, explain_refusal
+from dynamo.features.deliveries.http_client.connector import TargetConnector, explain_refusal
 from dynamo.features.deliveries.http_client.limits import (
     ClosedEarly,
     LimitedRequest,
@@ -91,7 +91,7 @@ class TargetClient:
         self.url = url
         self._http, self._pool, self._timeout_s = http, pool, timeout_s
         self._tls_creator = TlsCreator(url.host, ca) if url.scheme == "https" else None
-        self._connector: Connector | None = None
+        self._connector: TargetConnector | None = None
 
     async def request(
         self,
@@ -138,7 +138,7 @@ class TargetClient:
 
     async def _send(
         self,
-        connector: Connector,
+        connector: TargetConnector,
         exchange: LimitedRequest,
         method: bytes,
         path: bytes,
@@ -169,18 +169,20 @@ class TargetClient:
         """Close the connections that no request uses."""
         self._pool.closeCachedConnections()
 
-    def _find_connector(self) -> Connector:
+    def _find_connector(self) -> TargetConnector:
         if self._connector is None:
             http = self._http
             try:
                 proxy = find_proxy(http.proxies, self.url)
             except ValueError as error:
                 raise DeliveryFailed(str(error), is_down=True) from None
-            self._connector = Connector(http.tcp, http.reactor, self.url, self._tls_creator, proxy)
+            self._connector = TargetConnector(
+                http.tcp, http.reactor, self.url, self._tls_creator, proxy
+            )
         return self._connector
 
 
-def _make_headers(connector: Connector, given: Mapping[bytes, bytes]) -> Headers:
+def _make_headers(connector: TargetConnector, given: Mapping[bytes, bytes]) -> Headers:
     fields = {b"host": connector.url.authority.encode(), b"accept-encoding": b"identity", **given}
     fields[DELIVERY_HEADER] = b"1"
     if connector.forwarder is not None and connector.forwarder.authorization:
@@ -229,7 +231,7 @@ class _Verbatim:
 class _Endpoint:
     """The endpoint of one request, and its factory."""
 
-    connector: Connector
+    connector: TargetConnector
     exchange: LimitedRequest
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:

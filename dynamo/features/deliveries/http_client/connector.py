@@ -30,7 +30,7 @@ _Connect = Callable[[IProtocolFactory], Coroutine[Any, Any, Any]]
 
 
 @attrs.frozen
-class Connector:
+class TargetConnector:
     """Makes the connections to one target."""
 
     tcp: TcpConnector

@@ -69,7 +69,7 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     up has the target in its configuration. `unknown`: the member that sends has not answered."""
 
     address: str = ""
-    """Where the changes go, without secrets."""
+    """The address of the target, without secrets."""
 
     member: str = ""
     """The member that sends."""

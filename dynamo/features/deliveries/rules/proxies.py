@@ -1,4 +1,4 @@
-"""Which proxy leads to a target, by the variables `http_proxy`, `https_proxy` and `no_proxy`."""
+"""Finds the proxy for a target, by the variables `http_proxy`, `https_proxy` and `no_proxy`."""
 
 from __future__ import annotations
 

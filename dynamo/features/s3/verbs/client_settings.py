@@ -6,7 +6,6 @@ The tests in `tests/clients` run the clients with these texts, but not mc.
 from __future__ import annotations
 
 from string import Template
-from typing import NamedTuple
 from urllib.parse import urlsplit
 
 REGION = "us-east-1"
@@ -14,22 +13,6 @@ REGION = "us-east-1"
 
 KEY_ID, SECRET = "YOUR-KEY-ID", "YOUR-SECRET"
 """Placeholders for the access key."""
-
-
-class S3Client(NamedTuple):
-    """A client, and the text that configures it.
-
-    In the text, `$url` is the address of the S3 API, and `$scheme`, `$address`, `$host` and `$port`
-    are parts of it. `$secure` is true if it begins with https.
-    """
-
-    title: str
-    """The client's name as its makers write it."""
-
-    kind: str
-    """The kind of the text, as Markdown names it for the colours."""
-
-    text: str
 
 
 def settings_for(client: str, url: str, key_id: str = KEY_ID, secret: str = SECRET) -> str:
@@ -48,14 +31,11 @@ def settings_for(client: str, url: str, key_id: str = KEY_ID, secret: str = SECR
         "key_id": key_id,
         "secret": secret,
     }
-    return Template(S3_CLIENTS[client].text).substitute(values)
+    return Template(S3_CLIENTS[client]).substitute(values)
 
 
 S3_CLIENTS = {
-    "aws": S3Client(
-        "AWS CLI",
-        "ini",
-        """\
+    "aws": """\
 # Add this to ~/.aws/config, and then try: aws --profile dynamo s3 ls
 [profile dynamo]
 endpoint_url = $url
@@ -63,11 +43,7 @@ region = $region
 aws_access_key_id = $key_id
 aws_secret_access_key = $secret
 """,
-    ),
-    "aws-js": S3Client(
-        "AWS SDK for JavaScript",
-        "js",
-        """\
+    "aws-js": """\
 import { S3Client } from "@aws-sdk/client-s3";
 
 const client = new S3Client({
@@ -77,11 +53,7 @@ const client = new S3Client({
   credentials: { accessKeyId: "$key_id", secretAccessKey: "$secret" },
 });
 """,
-    ),
-    "boto3": S3Client(
-        "boto3",
-        "python",
-        """\
+    "boto3": """\
 import boto3
 
 client = boto3.client(
@@ -92,21 +64,13 @@ client = boto3.client(
     aws_secret_access_key="$secret",
 )
 """,
-    ),
-    "curl": S3Client(
-        "curl",
-        "sh",
-        """\
+    "curl": """\
 # This uploads a file. To download it, leave out --upload-file cat.jpg.
 curl --aws-sigv4 aws:amz:$region:s3 --user '$key_id:$secret' \\
     --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD' \\
     --upload-file cat.jpg $url/BUCKET/cat.jpg
 """,
-    ),
-    "deltalake": S3Client(
-        "deltalake",
-        "python",
-        """\
+    "deltalake": """\
 from deltalake import DeltaTable
 
 options = {
@@ -118,11 +82,7 @@ options = {
 }
 table = DeltaTable("s3://BUCKET/TABLE", storage_options=options)
 """,
-    ),
-    "django": S3Client(
-        "django-storages",
-        "python",
-        """\
+    "django": """\
 # Add this to settings.py, and install django-storages[s3].
 STORAGES = {
     "default": {
@@ -138,19 +98,11 @@ STORAGES = {
     "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"},
 }
 """,
-    ),
-    "mc": S3Client(
-        "MinIO Client",
-        "sh",
-        """\
+    "mc": """\
 # Run this once, and then try: mc ls dynamo
 mc alias set dynamo $url '$key_id' '$secret' --api S3v4 --path on
 """,
-    ),
-    "minio": S3Client(
-        "MinIO SDK for Python",
-        "python",
-        """\
+    "minio": """\
 from minio import Minio
 
 client = Minio(
@@ -161,11 +113,7 @@ client = Minio(
     secure=$Secure,
 )
 """,
-    ),
-    "minio-js": S3Client(
-        "MinIO SDK for JavaScript",
-        "js",
-        """\
+    "minio-js": """\
 import { Client } from "minio";
 
 const client = new Client({
@@ -177,11 +125,7 @@ const client = new Client({
   secretKey: "$secret",
 });
 """,
-    ),
-    "obstore": S3Client(
-        "obstore",
-        "python",
-        """\
+    "obstore": """\
 from obstore.store import S3Store
 
 store = S3Store(
@@ -193,11 +137,7 @@ store = S3Store(
     client_options={"allow_http": True},
 )
 """,
-    ),
-    "pyarrow": S3Client(
-        "PyArrow",
-        "python",
-        """\
+    "pyarrow": """\
 from pyarrow.fs import S3FileSystem
 
 files = S3FileSystem(
@@ -208,11 +148,7 @@ files = S3FileSystem(
     secret_key="$secret",
 )
 """,
-    ),
-    "rclone": S3Client(
-        "rclone",
-        "ini",
-        """\
+    "rclone": """\
 # Add this to ~/.config/rclone/rclone.conf, and then try: rclone lsd dynamo:
 [dynamo]
 type = s3
@@ -222,22 +158,14 @@ region = $region
 access_key_id = $key_id
 secret_access_key = $secret
 """,
-    ),
-    "restic": S3Client(
-        "restic",
-        "sh",
-        """\
+    "restic": """\
 # Set these variables, and then try: restic init
 export RESTIC_REPOSITORY=s3:$url/BUCKET
 export AWS_DEFAULT_REGION=$region
 export AWS_ACCESS_KEY_ID='$key_id'
 export AWS_SECRET_ACCESS_KEY='$secret'
 """,
-    ),
-    "s3cmd": S3Client(
-        "s3cmd",
-        "ini",
-        """\
+    "s3cmd": """\
 # Save this as ~/.s3cfg, and then try: s3cmd ls
 [default]
 host_base = $address
@@ -248,11 +176,7 @@ signurl_use_https = $Secure
 access_key = $key_id
 secret_key = $secret
 """,
-    ),
-    "s3fs": S3Client(
-        "s3fs, also for pandas and Dask",
-        "python",
-        """\
+    "s3fs": """\
 from s3fs import S3FileSystem
 
 files = S3FileSystem(
@@ -262,9 +186,12 @@ files = S3FileSystem(
     client_kwargs={"region_name": "$region"},
 )
 """,
-    ),
 }
-"""The clients by the names that `dynamo connect` takes."""
+"""The text for each client, by the name that `dynamo connect` takes.
+
+In a text, `$url` is the address of the S3 API, and `$scheme`, `$address`, `$host` and `$port` are
+parts of it. `$secure` is true if it begins with https.
+"""
 
 CA_VARIABLES = {
     **dict.fromkeys(S3_CLIENTS, "SSL_CERT_FILE"),
