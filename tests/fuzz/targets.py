@@ -84,8 +84,8 @@ def noting_mistakes() -> Iterator[list[Any]]:
 
 def converse(
     client: Client, pass_time: Callable[[float], object], rng: Random, data: bytes
-) -> None:
-    """Send bytes over a connection, cut at random, and check that the connection ends cleanly."""
+) -> list[int]:
+    """Send bytes, cut at random, and check that the connection ends cleanly. Return statuses."""
     faces = client.channel.site
     with noting_mistakes() as mistakes:
         for piece in cut(rng, data):
@@ -102,6 +102,7 @@ def converse(
     assert 500 not in statuses, statuses
     assert faces.budget.used == 0, f"{faces.budget.used} bytes are counted for nobody"
     assert not faces.connections.open, "a connection is left over"
+    return statuses
 
 
 class Clients:
@@ -109,12 +110,16 @@ class Clients:
 
     def __init__(self) -> None:
         self.inputs = [path.read_bytes() for path in sorted(CORPUS.glob("*.http"))]
+        self._cluster: RestCluster | None = None
 
     def feed(self, rng: Random, data: bytes) -> None:
-        cluster, clock = RestCluster(), Clock()
-        cluster.add_bucket("photos")
-        faces = cluster.site(reactor=clock, body_limit=BODY_MAX)
-        converse(cluster.connect(faces), clock.advance, rng, data)
+        if self._cluster is None:
+            self._cluster = RestCluster()
+            self._cluster.add_bucket("photos")
+        clock = Clock()
+        client = self._cluster.connect(reactor=clock, body_limit=BODY_MAX)
+        if any(status < 300 for status in converse(client, clock.advance, rng, data)):
+            self._cluster = None  # Each input finds an empty bucket, so that it can be repeated.
 
 
 class Members:
